@@ -113,6 +113,7 @@ impl Start<'_> {
         if let Some(auth) = services.auth.clone() {
             self.settings.follow(move |config| config.auth.iter().for_each(|limits| auth.reconfigure(limits)));
         }
+        node.p2p.iter().for_each(|p2p| p2p.serve_mailboxes(routes::peer_mailboxes(&services)));
         http.metrics_routes.set(routes::private(services.clone()));
         let public = routes::public(services, config.cors_origins.clone());
         http.public_routes.set(match certificates {

@@ -1,4 +1,4 @@
-//! Writes the frames of a WebSocket.
+//! Writes the frames of a WebSocket, or the messages of a libp2p stream.
 //!
 //! tungstenite would copy every outgoing message into a buffer that never shrinks. So [`FrameQueue`] writes messages
 //! (RFC 6455, section 5.2) itself, many in one system call, and long ones directly from their payloads.
@@ -52,6 +52,12 @@ impl Frame {
         Self { header, header_len, payload }
     }
 
+    fn delimited(payload: Outgoing) -> Self {
+        let mut header = [0; MAX_HEADER];
+        prost::encoding::encode_varint(payload.len() as u64, &mut &mut header[..]);
+        Self { header, header_len: prost::length_delimiter_len(payload.len()) as u8, payload }
+    }
+
     fn parts(&self) -> [&[u8]; 2] {
         let payload = match &self.payload {
             Outgoing::Text(text) => text.as_bytes(),
@@ -94,9 +100,15 @@ pub(super) struct FrameQueue {
     /// Bytes of the first frame that are already written.
     offset: usize,
     bytes: usize,
+    /// Whether they go to a libp2p stream, where a message has only its length in front.
+    is_delimited: bool,
 }
 
 impl FrameQueue {
+    pub(super) fn new(is_delimited: bool) -> Self {
+        Self { is_delimited, ..Self::default() }
+    }
+
     /// Returns whether to take more messages from the outbox.
     pub(super) fn has_room(&self) -> bool {
         self.frames.len() < MAX_FRAMES && self.bytes < MAX_BYTES
@@ -122,7 +134,7 @@ impl FrameQueue {
     }
 
     pub(super) fn push_message(&mut self, message: Outgoing) {
-        self.push(Frame::message(message));
+        self.push(if self.is_delimited { Frame::delimited(message) } else { Frame::message(message) });
     }
 
     /// Queues complete frames that are already encoded.
@@ -148,12 +160,15 @@ impl FrameQueue {
         stream: &mut S,
         context: &mut Context<'_>,
     ) -> Poll<io::Result<usize>> {
-        let written = match self.bytes <= SCRATCH_BYTES {
+        // A libp2p stream takes only the first slice of a vectored write, and makes a frame of its own of it.
+        let is_short = |part: &[u8]| part.len() < SCRATCH_BYTES;
+        let begins_short = self.is_delimited && self.unwritten().next().is_some_and(is_short);
+        let written = match self.bytes <= SCRATCH_BYTES || begins_short {
             // The kernel takes longer for many short slices than it takes to join them here.
             true => SCRATCH.with_borrow_mut(|scratch| {
                 let mut free = &mut scratch[..];
-                self.unwritten().for_each(|part| free.put_slice(part));
-                Pin::new(stream).poll_write(context, &scratch[..self.bytes])
+                self.unwritten().for_each(|part| free.put_slice(&part[..part.len().min(free.len())]));
+                Pin::new(stream).poll_write(context, &scratch[..self.bytes.min(SCRATCH_BYTES)])
             }),
             false => {
                 let mut slices = [IoSlice::new(&[]); 2 * MAX_FRAMES];

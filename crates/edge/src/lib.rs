@@ -10,6 +10,7 @@
 //! | [`routes`], [`paths`], [`cors`], [`body`] | the HTTP routes, and reading their requests |
 //! | [`auth`], [`client`], [`rate`], `blocked`, `throttling` | who a client is, and whether it is admitted |
 //! | [`upgrade`], [`socket`], `wire`, `frames`, `timeouts` | a WebSocket, from its handshake to its end |
+//! | `delimited` | the mailbox stream of a libp2p peer, which is otherwise served like a WebSocket |
 //! | [`errors`], `problem`, `refusal` | the responses and reasons for a refusal |
 //! | [`admin`], [`metrics_port`] | the gRPC API for operators, and the thread for probes and scrapes |
 
@@ -20,6 +21,7 @@ mod blocked;
 pub mod body;
 pub mod client;
 pub mod cors;
+mod delimited;
 pub mod errors;
 mod frames;
 mod hangup;

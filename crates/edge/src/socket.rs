@@ -1,10 +1,11 @@
-//! The task of one WebSocket: a single poll loop that writes the messages of the outbox, reads messages as fast as the
-//! protocol accepts them, and checks the time-outs.
+//! The task of one WebSocket or libp2p stream: a single poll loop that writes the messages of the outbox, reads
+//! messages as fast as the protocol accepts them, and checks the time-outs.
 //!
 //! Back-pressure: reading stops while the protocol or a message waits, and while the client is slow to read. Writing
 //! never waits for reading. The task ends when the connection ends, for whichever reason.
 
 mod closing;
+mod decoder;
 mod memory;
 mod throttling;
 mod tick;
@@ -19,39 +20,31 @@ use std::task::{Context, Poll};
 
 use tokio::io::AsyncWrite;
 use tokio::time::Instant;
-use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig, WebSocketContext};
+use tokio_tungstenite::tungstenite::protocol::WebSocketContext;
 use tokio_tungstenite::tungstenite::{Error, Message};
 
 use super::Edge;
 use super::frames::FrameQueue;
 use super::refusal::Closed;
 use super::timeouts::SocketTimeouts;
-use super::wire::{MessageLimits, Wire};
+use super::wire::{MessageLimits, Transport, Wire};
+use decoder::Decoder;
 use throttling::Throttled;
 use ticker::Ticker;
 use waystation_observe::metrics::Counted;
 use waystation_observe::metrics::count;
 use waystation_runtime::budget::Stall;
-use waystation_runtime::listener;
 use waystation_runtime::outbox::{Next, Outbox, Outgoing};
 use waystation_runtime::protocol::{Incoming, Protocol, Step};
 use waystation_security::limiter::ConnectionLimiter;
-
-/// Size of the buffer that tungstenite reads into, in bytes. tungstenite allocates and clears it at the first read, so
-/// its default of 128 KiB would be the cost of each idle connection. System calls read more than this at once (see
-/// [`Wire`]), and a buffer that a longer message has grown is replaced.
-const READ_BUFFER_BYTES: usize = 512;
-
-/// Most bytes of control frames that tungstenite holds back besides those in [`Wire`].
-const MAX_HELD_CONTROL_BYTES: usize = 4096;
 
 /// Most messages that one poll reads, so that other connections are served too.
 const MESSAGES_PER_POLL: usize = 64;
 
 /// The server's side of one WebSocket: a future that is ready when the connection has ended.
 pub struct Socket {
-    ws: WebSocketContext,
-    /// Whether a message has grown the buffer of `ws`.
+    decoder: Decoder,
+    /// Whether a message has grown the buffer of `decoder`.
     has_grown: bool,
     wire: Wire,
     frames: FrameQueue,
@@ -86,7 +79,7 @@ enum Phase {
     Closing,
     /// Both sides have sent their close. The rest of the queue is written, then the connection ends.
     Flushing,
-    /// The client has sent invalid data. The relay writes its close and discards further input.
+    /// The client has sent invalid data, or is a libp2p peer. The relay writes its close and discards further input.
     Rejecting,
 }
 
@@ -97,6 +90,8 @@ struct Traffic {
     sent: u64,
     /// Bytes that this connection has added to the gauge of queued bytes.
     queued: i64,
+    /// Bytes written in all polls.
+    written: u64,
 }
 
 /// The connection has ended. If the relay has cut it, this holds the metric label of the reason.
@@ -108,7 +103,7 @@ impl Socket {
     pub fn new(
         edge: Edge,
         address: IpAddr,
-        stream: listener::Socket,
+        stream: Transport,
         already_read: Vec<u8>,
         outbox: Outbox,
         protocol: Box<dyn Protocol>,
@@ -116,20 +111,16 @@ impl Socket {
     ) -> Self {
         let accepted = edge.settings.max_message_size;
         let limits = MessageLimits { accepted, read: protocol.message_limit(accepted) };
-        let config = WebSocketConfig::default()
-            .read_buffer_size(READ_BUFFER_BYTES)
-            .write_buffer_size(0)
-            .max_write_buffer_size(MAX_HELD_CONTROL_BYTES)
-            .max_message_size(Some(limits.read))
-            .max_frame_size(Some(limits.read));
+        let mut wire = Wire::new(stream, already_read.into(), limits, outbox.account().clone());
+        let decoder = Decoder::new(&mut wire);
         let ticker = Ticker::new(edge.inner.started, edge.settings.tick, Instant::now());
         let counted = Counted::new(&edge.metrics.edge.websockets);
         Self {
-            ws: WebSocketContext::new(Role::Server, Some(config)),
+            frames: FrameQueue::new(decoder.is_of_peer()),
+            decoder,
             has_grown: false,
-            wire: Wire::new(stream, already_read.into(), limits, outbox.account().clone()),
+            wire,
             write_stall: None,
-            frames: FrameQueue::default(),
             outbox,
             protocol,
             waiting: None,
@@ -199,13 +190,14 @@ impl Socket {
             match self.frames.poll_write(&mut self.wire.stream, context) {
                 Poll::Ready(Ok(bytes)) => {
                     self.timeouts.written(now, bytes, self.frames.is_empty());
+                    self.traffic.written += bytes as u64;
                     self.outbox.wrote(self.frames.held_bytes());
                     self.write_stall.iter_mut().for_each(|stall| stall.moved(bytes, now));
                 }
                 Poll::Ready(Err(error)) if error.kind() == ErrorKind::TimedOut => return Err(self.timed_out()),
                 Poll::Ready(Err(_)) if self.phase == Phase::Open => {
                     // The client reads no more, but the messages that it has already sent are still processed.
-                    self.frames = FrameQueue::default();
+                    self.frames = FrameQueue::new(self.decoder.is_of_peer());
                     self.outbox.abandon();
                     return Ok(true);
                 }
@@ -288,7 +280,7 @@ impl Socket {
             if *budget == 0 {
                 break true;
             }
-            match self.ws.read(&mut self.wire) {
+            match self.decoder.read(&mut self.wire) {
                 Ok(message) => {
                     *budget -= 1;
                     complete = true;
@@ -358,7 +350,7 @@ impl Socket {
     /// Adds the traffic of this poll to the node's metrics.
     fn report_traffic(&mut self) {
         let edge = &self.edge.metrics.edge;
-        let Traffic { received, sent, queued } = &mut self.traffic;
+        let Traffic { received, sent, queued, .. } = &mut self.traffic;
         for (counter, amount) in [(&edge.received_bytes, received), (&edge.sent_bytes, sent)] {
             if *amount > 0 {
                 counter.inc_by(std::mem::take(amount));

@@ -124,6 +124,12 @@ impl SocketTimeouts {
         self.closing = self.closing.map(|_| now);
     }
 
+    /// Replaces [`Self::check_sending`] for a libp2p stream. That is never silent, because libp2p pings its connection.
+    pub(super) fn check_stream(&mut self, now: Instant) {
+        self.last_bytes = now;
+        self.is_sending = self.blocked.is_some();
+    }
+
     /// Whether the kernel was still sending at the last tick.
     pub(super) fn is_sending(&self) -> bool {
         self.is_sending

@@ -25,6 +25,7 @@ use super::libp2p_peers::{self, Handover};
 use super::rate;
 use super::refusal::Refused;
 use super::socket::Socket;
+use super::wire::Transport;
 use waystation_federation::Federation;
 use waystation_observe::metrics::count;
 use waystation_runtime::budget::Account;
@@ -172,7 +173,7 @@ impl PendingUpgrade {
         supervisor.spawn_unboxed(Socket::new(
             self.edge,
             self.client.address,
-            stream,
+            Transport::Left(stream),
             read,
             outbox,
             protocol,

@@ -18,8 +18,10 @@ use tokio::io::{AsyncRead, ReadBuf};
 use tokio::time::Instant;
 use tokio_tungstenite::tungstenite::protocol::frame::FrameHeader;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::OpCode;
+use tokio_util::either::Either;
 
 use super::frames::{SCRATCH, SCRATCH_BYTES};
+use waystation_p2p::mailbox::PeerStream;
 use waystation_runtime::budget::{Account, Acquire, Direction, Permit, SMALL_BYTES, Stall};
 use waystation_runtime::listener::Socket;
 
@@ -35,9 +37,12 @@ pub(super) const LONG_READ_BYTES: usize = 64 << 10;
 /// be much larger than the permit.
 const LONG_FRAME_BYTES: usize = 120 << 10;
 
+/// The socket of a WebSocket, or the stream of a libp2p peer.
+pub type Transport = Either<Socket, Box<PeerStream>>;
+
 /// A socket, and control frames that wait to be written to it.
 #[derive(Debug)]
-pub(super) struct Wire<S = Socket> {
+pub(super) struct Wire<S = Transport> {
     pub(super) stream: S,
     waker: Waker,
     control: Vec<u8>,
@@ -52,7 +57,7 @@ pub(super) struct Wire<S = Socket> {
     fragmented: Option<usize>,
     /// Whether the decoder was interrupted for the frame that comes next.
     has_interrupted: bool,
-    limits: MessageLimits,
+    pub(super) limits: MessageLimits,
     account: Account,
     upload: Option<Box<Upload>>,
 }
@@ -90,6 +95,11 @@ impl<S: AsyncRead + Unpin> Wire<S> {
             account,
             upload: None,
         }
+    }
+
+    /// Passes all bytes on as they are, for a stream that has no WebSocket frames.
+    pub(super) fn ignore_frames(&mut self) {
+        self.frame_left = usize::MAX;
     }
 
     /// Sets the waker of the task to wake when the socket is readable.
@@ -185,20 +195,7 @@ impl<S: AsyncRead + Unpin> Wire<S> {
         if (if is_data { total } else { length }) > SMALL_BYTES {
             // Reserve the maximum for a fragmented message: its length is unknown, and waiting halfway could deadlock.
             let wanted = if header.is_final { total } else { total.max(self.limits.accepted) };
-            self.upload
-                .get_or_insert_with(|| Box::new(Upload::Waiting(self.account.acquire(Direction::Incoming, wanted))));
-            if self.awaits_budget() {
-                return Err(ErrorKind::WouldBlock.into());
-            }
-            if let Some(Upload::Granted(permit, _)) = self.upload.as_deref_mut()
-                && total > permit.bytes()
-            {
-                // The message exceeds the accepted length and will be refused, so never wait for more memory for it.
-                if total - permit.bytes() > self.account.budget().spare(Direction::Incoming) {
-                    return Err(ErrorKind::FileTooLarge.into());
-                }
-                permit.resize(total);
-            }
+            self.reserve(total, wanted)?;
         }
         if is_data {
             self.has_interrupted = length >= LONG_FRAME_BYTES && self.fragmented.is_none() && !self.has_interrupted;
@@ -206,6 +203,28 @@ impl<S: AsyncRead + Unpin> Wire<S> {
                 return Err(ErrorKind::Interrupted.into());
             }
             self.fragmented = (!header.is_final).then_some(total);
+        }
+        Ok(())
+    }
+
+    /// Obtains a permit of `wanted` bytes for a message that has `total` so far, unless that is small. Fails with
+    /// `WouldBlock` while it waits for the budget.
+    pub(super) fn reserve(&mut self, total: usize, wanted: usize) -> io::Result<()> {
+        if total <= SMALL_BYTES {
+            return Ok(());
+        }
+        self.upload.get_or_insert_with(|| Box::new(Upload::Waiting(self.account.acquire(Direction::Incoming, wanted))));
+        if self.awaits_budget() {
+            return Err(ErrorKind::WouldBlock.into());
+        }
+        if let Some(Upload::Granted(permit, _)) = self.upload.as_deref_mut()
+            && total > permit.bytes()
+        {
+            // The message exceeds the accepted length and will be refused, so never wait for more memory for it.
+            if total - permit.bytes() > self.account.budget().spare(Direction::Incoming) {
+                return Err(ErrorKind::FileTooLarge.into());
+            }
+            permit.resize(total);
         }
         Ok(())
     }

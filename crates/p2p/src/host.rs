@@ -13,7 +13,7 @@ use libp2p::{Multiaddr, PeerId};
 
 use waystation_cluster::Cluster;
 use waystation_cluster::membership::{GOSSIP_DELAY, Membership};
-use waystation_config::Config;
+use waystation_config::{Config, Service};
 use waystation_observe::metrics::Metrics;
 use waystation_platform::time;
 use waystation_runtime::join_phase::JoinPhase;
@@ -36,6 +36,7 @@ use super::gossip::Gossip;
 use super::identity;
 use super::ip::ip_of;
 use super::listen::listen;
+use super::mailbox::Serve;
 use super::observed_addresses::ObservedAddresses;
 use super::protocols::Protocols;
 use super::rendezvous::{self, Rendezvous};
@@ -124,6 +125,7 @@ impl Host {
             directory: Directory::open(config, addresses.clone(), records, context.clone()).await?,
             turn_credentials: turn_credentials.map(|settings| TurnCredentials::new(settings, context.metrics.clone())),
             gossip: gossip.clone(),
+            mailboxes: config.services.has(Service::Mailbox).then(Arc::default),
             gifs: GifSearch::start(config, context.clone())?,
             autonat: Arc::new(autonat),
             connections: connections.clone(),
@@ -198,6 +200,11 @@ impl Host {
     /// were read from it since, as they arrived. The limits for libp2p peers apply, by the address of `client`.
     pub fn accept_websocket(&self, socket: Socket, read: Bytes, client: SocketAddr) {
         self.handover.send(socket, read, client);
+    }
+
+    /// Passes mailbox streams to `serve`. They wait for the first call, and later calls have no effect.
+    pub fn serve_mailboxes(&self, serve: Serve) {
+        drop(self.protocols.mailboxes.as_ref().map(|mailboxes| mailboxes.set(serve)));
     }
 
     /// Drains the relay: it disconnects peers in batches, so that they go to another node. Peers with open circuits stay

@@ -9,7 +9,7 @@
 //! - [`rendezvous`] finds peers by namespace, [`directory`] by display name.
 //! - [`replicated`] keeps a copy of all registrations and profiles on every node.
 //! - [`gossip`] is gossipsub, [`gif`] the GIF search, and [`turn_credentials`] issues credentials for a TURN server.
-//! - `autonat` tells peers whether they can be reached.
+//! - `autonat` tells peers whether they can be reached, and [`mailbox`] connects them to mailboxes.
 
 mod address_checks;
 pub mod addresses;
@@ -27,6 +27,7 @@ mod host;
 pub mod identity;
 mod ip;
 mod listen;
+pub mod mailbox;
 mod noise_or_tls;
 mod observed_addresses;
 mod protocols;

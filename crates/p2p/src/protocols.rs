@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use libp2p::{PeerId, Stream, StreamProtocol, ping};
+use tokio::sync::SetOnce;
 
 use waystation_platform::time;
 
@@ -13,6 +14,7 @@ use super::context::Context;
 use super::directory::{DIRECTORY, Directory};
 use super::gif::{GIF, GifSearch};
 use super::gossip::{self, Gossip};
+use super::mailbox::{self, MAILBOX, Serve};
 use super::refusal::StreamRefusal;
 use super::rendezvous::{RENDEZVOUS, Rendezvous};
 use super::streams::{Connection, ConnectionFuture, KeepAlive, RequestKind, RequestPermit, Services};
@@ -29,6 +31,8 @@ pub struct Protocols {
     pub turn_credentials: Option<Arc<TurnCredentials>>,
     /// gossipsub; `None` if no topics are configured.
     pub gossip: Option<Gossip>,
+    /// The way to the mailbox service; `None` if the node does not offer that.
+    pub mailboxes: Option<Arc<SetOnce<Serve>>>,
     pub gifs: GifSearch,
     pub autonat: Arc<AutoNat>,
     pub connections: Arc<Connections>,
@@ -42,7 +46,7 @@ impl Protocols {
         let turn_credentials = self.turn_credentials.as_ref().map(|_| TURN_CREDENTIALS);
         let gossip = self.gossip.iter().flat_map(|_| gossip::PROTOCOLS);
         let always = [ping::PROTOCOL_NAME, HOP, RENDEZVOUS, DIRECTORY, GIF].into_iter().chain(autonat::PROTOCOLS);
-        always.chain(turn_credentials).chain(gossip).collect()
+        always.chain(turn_credentials).chain(gossip).chain(self.mailboxes.as_ref().map(|_| MAILBOX)).collect()
     }
 
     /// Handles a request in a task of its own, unless the connection has too many of its kind. A stream that the service
@@ -84,6 +88,10 @@ impl Services for Protocols {
             && let Some(turn_credentials) = self.turn_credentials.clone()
         {
             self.handle(connection, RequestKind::TurnCredentials, turn_credentials.handle(peer, stream));
+        } else if protocol == MAILBOX
+            && let Some(serve) = self.mailboxes.clone()
+        {
+            self.handle(connection, RequestKind::Mailbox, mailbox::handle(serve, self.circuits.clone(), peer, stream));
         } else if let Some(gossip) = self.gossip.as_ref().filter(|_| gossip::PROTOCOLS.contains(&protocol)) {
             self.handle(connection, RequestKind::Gossip, gossip.clone().handle(peer, protocol, stream));
         }

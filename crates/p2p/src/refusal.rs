@@ -43,6 +43,8 @@ refusals! {
         Unexpected = "unexpected";
         /// Responses that peers have not read fill the memory for them.
         ResponsesFull = "answers";
+        /// Data waits on a mailbox stream while the memory is short.
+        Memory = "memory", "RELAY_MEMORY_BYTES";
         /// A gossipsub RPC has too many parts.
         TooMany = "too_many";
         /// Too many gossipsub messages of the peer were refused.

@@ -7,6 +7,7 @@ mod health;
 mod mailbox;
 mod mailbox_post;
 mod metrics;
+mod peer_mailbox;
 mod root;
 mod turn_credentials;
 mod vault;
@@ -35,6 +36,7 @@ pub use acme::challenge_route;
 pub use deferred::DeferredRoutes;
 pub use disabled::ServiceGate;
 pub use metrics::MetricsAccess;
+pub use peer_mailbox::peer_mailboxes;
 
 /// Services and settings that the routes use.
 #[derive(Clone)]

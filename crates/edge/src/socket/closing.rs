@@ -12,10 +12,12 @@ use tokio_tungstenite::tungstenite::protocol::{CloseFrame, WebSocketContext};
 use tokio_tungstenite::tungstenite::{Error, Utf8Bytes};
 use tokio_util::either::Either;
 
-use super::super::wire::Wire;
+use super::super::wire::{Transport, Wire};
+use super::decoder::Decoder;
 use super::{Ended, Phase, Socket};
 use crate::refusal::Closed;
-use waystation_runtime::outbox::Next;
+use waystation_mailbox::MailboxProtocol;
+use waystation_runtime::outbox::{Next, Outgoing};
 use waystation_security::blocklist::BLOCKED;
 
 /// Most bytes of a rejected message that are read and discarded in one call.
@@ -34,6 +36,7 @@ impl Socket {
                 return Ok(true);
             }
             Error::Io(error) if error.kind() == ErrorKind::FileTooLarge => (1009, "message too big", Closed::TooBig),
+            Error::Io(error) if error.kind() == ErrorKind::InvalidInput => (1002, "bad length", Closed::ProtocolError),
             Error::Capacity(_) => (1009, "message too big", Closed::TooBig),
             Error::Utf8(_) => (1007, "invalid UTF-8", Closed::InvalidUtf8),
             Error::Protocol(error) if !is_disconnect(&error) => (1002, "protocol error", Closed::ProtocolError),
@@ -83,6 +86,12 @@ impl Socket {
             _ => Closed::Protocol,
         });
         self.edge.metrics.refuse(&self.edge.metrics.edge.closed, &cause, None);
+        if self.decoder.is_of_peer() {
+            // A peer answers by ending its side of the stream.
+            self.phase = Phase::Rejecting;
+            self.queue_message(Outgoing::Binary(MailboxProtocol::close_frame(code, reason)));
+            return Ok(());
+        }
         let frame = CloseFrame { code: CloseCode::from(code), reason: Utf8Bytes::from_static(reason) };
         // Pongs that wait there could leave no room for the close frame.
         self.queue_control()?;
@@ -94,7 +103,8 @@ impl Socket {
         &mut self,
         act: impl FnOnce(&mut WebSocketContext, &mut Wire) -> Result<(), Error>,
     ) -> Result<(), Ended> {
-        match act(&mut self.ws, &mut self.wire) {
+        let Decoder::WebSocket(decoder) = &mut self.decoder else { return Ok(()) };
+        match act(decoder, &mut self.wire) {
             Ok(()) => Ok(()),
             Err(Error::Io(error)) if error.kind() == ErrorKind::WouldBlock => Ok(()),
             Err(Error::ConnectionClosed) => {
@@ -106,10 +116,10 @@ impl Socket {
         }
     }
 
-    /// Ends TLS with its own close, if the socket takes that at once. Without it, clients report a cut connection.
+    /// Ends TLS or a libp2p stream with its own close, if that is taken at once. Without it, clients report a cut.
     pub(super) fn notify_close(&mut self, context: &mut Context<'_>) {
-        if let Either::Right(tls) = &mut self.wire.stream {
-            drop(Pin::new(tls).poll_shutdown(context));
+        if !matches!(self.wire.stream, Transport::Left(Either::Left(_))) {
+            drop(Pin::new(&mut self.wire.stream).poll_shutdown(context));
         }
     }
 

@@ -7,8 +7,17 @@
 use tokio::time::Instant;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketContext};
 
-use super::{Ended, Phase, READ_BUFFER_BYTES, Socket};
+use super::decoder::{Decoder, READ_BUFFER_BYTES};
+use super::{Ended, Phase, Socket};
 use crate::wire::LONG_READ_BYTES;
+use waystation_p2p::mailbox::Served;
+
+impl Served for Socket {
+    fn backlog(&self) -> (bool, u64) {
+        let is_paused = self.wire.is_queued() || self.is_held() || self.waiting.is_some();
+        (is_paused || !self.frames.is_empty(), self.wire.received() + self.traffic.written)
+    }
+}
 
 impl Socket {
     /// Changes to a decoder that reads in long steps, until the message that comes next has ended.
@@ -37,10 +46,12 @@ impl Socket {
 
     /// Replaces the decoder by one with a buffer of this size, unless it holds a part of a message or is closing.
     fn replace_decoder(&mut self, buffer_bytes: usize) -> Result<(), Ended> {
-        if self.ws.can_write() && self.wire.is_between_messages() {
+        let Decoder::WebSocket(old) = &self.decoder else { return Ok(()) };
+        if old.can_write() && self.wire.is_between_messages() {
+            let config = old.get_config().read_buffer_size(buffer_bytes);
             // First take out the pending pongs, which are the decoder's only state between messages.
             self.queue_control()?;
-            self.ws = WebSocketContext::new(Role::Server, Some(self.ws.get_config().read_buffer_size(buffer_bytes)));
+            self.decoder = Decoder::WebSocket(WebSocketContext::new(Role::Server, Some(config)));
             self.has_grown = buffer_bytes > READ_BUFFER_BYTES;
         }
         Ok(())

@@ -8,6 +8,7 @@ use tokio_tungstenite::tungstenite::{Bytes, Message};
 use super::super::timeouts::Due;
 use super::{Ended, Phase, Socket};
 use crate::refusal::Closed;
+use crate::wire::Transport;
 use waystation_platform::has_unsent;
 use waystation_runtime::listener::tcp_of;
 use waystation_runtime::protocol::Rest;
@@ -32,7 +33,10 @@ impl Socket {
             return Err(Ended(Some("stalled")));
         }
         let is_queued = self.wire.is_queued() || self.is_held();
-        self.timeouts.check_sending(now, || has_unsent(tcp_of(&self.wire.stream)));
+        match &self.wire.stream {
+            Transport::Left(socket) => self.timeouts.check_sending(now, || has_unsent(tcp_of(socket))),
+            Transport::Right(_) => self.timeouts.check_stream(now),
+        }
         if self.phase == Phase::Open {
             if is_queued || self.timeouts.is_transferring() {
                 self.protocol.on_transfer();

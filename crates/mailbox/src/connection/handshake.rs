@@ -1,9 +1,13 @@
 //! The handshake of a connection: says who connects, and with what proof. A Noise handshake may come before it.
 
+use bytes::Bytes;
+
 use super::answers::id_to_echo;
 use super::{Connections, MailboxProtocol};
 use crate::refusal::HandshakeRefusal;
 use crate::session::{Channel, Identity, frame};
+use waystation_crypto::ed25519::PublicKey;
+use waystation_crypto::identity::key_of_peer_id;
 use waystation_platform::time;
 use waystation_runtime::outbox::Outgoing;
 use waystation_runtime::protocol::{Incoming, Step};
@@ -12,6 +16,7 @@ use waystation_wire::vauchi::frame::{NOISE_MAGIC, starts_noise};
 use waystation_wire::vauchi::incoming::{Incoming as Message, Salvaged};
 use waystation_wire::vauchi::outgoing::RelayPayload;
 use waystation_wire::vauchi::payload::ClientPayload;
+use waystation_wire::vauchi::proof::Proof;
 
 /// The number of bytes of a refused first frame that are searched for its message id and extensions. A handshake has
 /// about 700 bytes.
@@ -26,9 +31,31 @@ impl MailboxProtocol {
         matches!(first, Incoming::Binary(bytes) if !is_json(bytes))
     }
 
+    /// Serves a libp2p peer with this id. Its transport is encrypted up to this node, and has proven the peer's key.
+    #[must_use]
+    pub fn of_peer(mut self, peer_id: &[u8]) -> Self {
+        self.peer = Some(peer_id.into());
+        if self.shared.context.is_draining() {
+            self.channel.outbox.close(1012, "service restart");
+        }
+        self
+    }
+
+    /// The frame that tells a libp2p peer why its stream ends.
+    #[must_use]
+    pub fn close_frame(code: u16, reason: &str) -> Bytes {
+        frame(RelayPayload::Close { code, reason })
+    }
+
+    /// Returns a proof of this moment if the client is a peer with the key of `client_id`. Nothing reads its signature.
+    fn proof_of_peer(&self, client_id: &str) -> Option<Proof> {
+        let key = key_of_peer_id(self.peer.as_deref()?).filter(|key| hex::encode(key) == client_id)?;
+        Some(Proof { key: PublicKey(key), nonce: rand::random(), timestamp: time::now().0 / 1000, signature: [0; _] })
+    }
+
     pub(super) fn handshake(&mut self, first: Incoming<'_>) -> Step {
         let Incoming::Binary(message) = first else { return self.reject(&[], HandshakeRefusal::Text) };
-        let is_sealed = self.channel.is_sealed();
+        let is_sealed = self.channel.is_sealed() || self.peer.is_some();
         if !is_sealed && starts_noise(message) {
             return self.start_noise(message).unwrap_or_else(|why| self.reject(&[], why));
         }
@@ -66,7 +93,9 @@ impl MailboxProtocol {
     fn open(&mut self, frame: &[u8]) -> Result<Step, HandshakeRefusal> {
         let message = Message::decode(frame).map_err(|_| HandshakeRefusal::Malformed)?;
         let ClientPayload::Handshake(handshake) = message.payload else { return Err(HandshakeRefusal::NoHandshake) };
+        let of_peer = self.proof_of_peer(&handshake.client_id);
         let proof = match self.challenge.take() {
+            _ if of_peer.is_some() => handshake.check_ids().map(|()| of_peer)?,
             Some(challenge) => Some(handshake.check_response(*challenge, time::now())?),
             None if handshake.asks_for_challenge() => return Ok(self.send_challenge()),
             None => handshake.check(time::now())?,

@@ -77,6 +77,8 @@ pub struct MailboxProtocol {
     decrypted: Option<Vec<u8>>,
     opened: Instant,
     greeted: bool,
+    /// The peer id of a client that has come by libp2p.
+    peer: Option<Box<[u8]>>,
     /// The challenge to which the next frame must respond.
     challenge: Option<Box<[u8; NONCE_BYTES]>>,
     session: Arc<OnceLock<Arc<Session>>>,
@@ -125,6 +127,7 @@ impl MailboxProtocol {
             decrypted: None,
             opened,
             greeted: false,
+            peer: None,
             challenge: None,
             session,
             pipeline: Pipeline::default(),

@@ -134,6 +134,10 @@ impl Circuits {
         }
     }
 
+    pub(crate) fn backlog(&self) -> &Backlog {
+        &self.inner.backlog
+    }
+
     /// Starts or ends draining, and returns whether the node was draining before.
     pub fn drain(&self, on: bool) -> bool {
         self.inner.draining.swap(on, Ordering::Relaxed)

@@ -19,11 +19,13 @@ pub enum RequestKind {
     TurnCredentials,
     /// AutoNAT requests.
     AutoNat,
+    /// Mailbox streams.
+    Mailbox,
 }
 
 impl RequestKind {
     /// Number of kinds.
-    pub const COUNT: usize = 8;
+    pub const COUNT: usize = 9;
 
     /// Maximum number of concurrent requests on one connection.
     #[must_use]
@@ -35,7 +37,7 @@ impl RequestKind {
             Self::RendezvousWaiting => 128,
             // One, and the next one if the peer opens it before the relay has seen the end of the first.
             Self::Gossip => 2,
-            Self::Gif => 16,
+            Self::Gif | Self::Mailbox => 16,
             Self::Directory => 32,
             Self::TurnCredentials => 8,
             // rust-libp2p asks for up to ten addresses at once, and repeats those that get no answer.

@@ -102,7 +102,11 @@ impl<'a> Handshake<'a> {
         Ok(Proof::of_response(self, challenge, now)?)
     }
 
-    fn check_ids(&self) -> Result<(), HandshakeError> {
+    /// Checks only the ids, for a client whose transport has proven its key.
+    ///
+    /// # Errors
+    /// [`HandshakeError::Id`].
+    pub fn check_ids(&self) -> Result<(), HandshakeError> {
         let ids = [
             ("client_id", Some(&self.client_id)),
             ("device_id", self.device_id.as_ref()),

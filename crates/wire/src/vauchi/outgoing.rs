@@ -138,6 +138,13 @@ pub enum RelayPayload<'a> {
     },
     /// Random bytes that the client must sign in a second handshake.
     Challenge(&'a [u8]),
+    /// The last message on a libp2p stream, which has no close frames.
+    Close {
+        /// The code with which a WebSocket would be closed.
+        code: u16,
+        /// The reason.
+        reason: &'a str,
+    },
     /// The answer to a `Ping`.
     Pong,
     /// The answer to `ListRefusedSenders`.
@@ -247,6 +254,11 @@ impl RelayPayload<'_> {
             Self::Challenge(challenge) => {
                 w.start("Challenge");
                 w.text("challenge", &hex::encode(challenge));
+            }
+            Self::Close { code, reason } => {
+                w.start("Close");
+                w.number("code", &(*code).into());
+                w.text("reason", reason);
             }
             Self::Pong => w.start("Pong"),
             Self::RefusedSenders(senders) => {
