@@ -13,9 +13,9 @@ import { until } from './until.js'
 const LISTEN = '/ip4/127.0.0.1/tcp/0,/ip4/127.0.0.1/tcp/0/ws'
 
 export class Cluster {
-  // Starts two nodes, each with its own peer id and addresses.
-  static start (binary) {
-    return Cluster.#start(binary, [{}, {}])
+  // Starts two nodes, each with its own peer id and addresses, and both with `settings`.
+  static start (binary, settings = {}) {
+    return Cluster.#start(binary, [settings, settings])
   }
 
   // Starts three nodes with one peer id, which announce only the addresses of load balancers: one in front of their libp2p
