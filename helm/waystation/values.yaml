@@ -163,7 +163,7 @@ auth:
   issuer: ""
   # -- Networks from which keys may be fetched over `http://`, besides loopback
   httpNetworks: []
-  # -- Which of `vault` and `mailbox` need a token; empty: both
+  # -- Which of `vault`, `mailbox` and `p2p` need a token; empty: the first two
   services: []
 
 webPush:

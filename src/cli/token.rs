@@ -11,10 +11,10 @@ use jsonwebtoken::{EncodingKey, Header};
 use serde_json::json;
 
 use super::{Failure, block_on};
-use waystation_config::{Config, Sources, TokenSettings};
+use waystation_config::{Config, Service, Sources, TokenSettings};
 use waystation_domain::text::excerpt;
 use waystation_edge::auth;
-use waystation_edge::auth::policy::MAX_SUBJECT_BYTES;
+use waystation_edge::auth::policy::{MAX_SUBJECT_BYTES, SERVICES_CLAIM};
 use waystation_observe::refusals::Refusal;
 use waystation_platform::time;
 use waystation_shell::values::{MAX_INPUT_BYTES, as_pasted, ttl};
@@ -31,6 +31,9 @@ pub(super) struct TokenArgs {
     /// How long the token is valid, such as 15m, 12h or 365d. You can revoke it only by replacing the secret
     #[arg(long, value_name = "TIME", default_value = "30d", value_parser = ttl)]
     ttl: u64,
+    /// Make the token good only for these services: any of vault, mailbox, p2p and turn, with commas between
+    #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = service)]
+    services: Vec<&'static str>,
     /// Read the settings from this TOML file [env: RELAY_CONFIG]
     #[arg(long, value_name = "FILE", global = true)]
     config: Option<PathBuf>,
@@ -63,6 +66,9 @@ impl TokenArgs {
                 claims[name] = value.into();
             }
         }
+        if !self.services.is_empty() {
+            claims[SERVICES_CLAIM] = self.services.into();
+        }
         let token = EncodingKey::from_secret(secret.expose())
             .and_then(|key| jsonwebtoken::encode(&Header::default(), &claims, &key))
             .context("cannot sign the token")?;
@@ -85,6 +91,9 @@ fn check(sources: &Sources) -> Result<(), Failure> {
                 "admitted: the subject is \"{}\", and the token expires in {left} seconds",
                 excerpt(&verified.subject)
             );
+            if let Some(services) = verified.services {
+                say!("{SERVICES_CLAIM} makes it good only for these services: [{services}]");
+            }
             Ok(())
         }
         Err(faults) => {
@@ -103,6 +112,10 @@ fn read_token() -> anyhow::Result<String> {
     let token = as_pasted(bytes);
     ensure!(!token.is_empty(), "there is no token on standard input");
     Ok(token)
+}
+
+fn service(text: &str) -> Result<&'static str, &'static str> {
+    Service::parse(text.trim()).map(Service::name).ok_or("give vault, mailbox, p2p or turn")
 }
 
 fn subject(text: &str) -> Result<String, String> {

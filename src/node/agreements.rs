@@ -53,7 +53,8 @@ pub fn between_nodes(config: &Config) -> Vec<Agreement> {
 /// the text of the warnings.
 fn on_admission(config: &Config, party: &str) -> Vec<Agreement> {
     let mut all = Vec::new();
-    for (name, service) in [("vault-admission", Service::Vault), ("mailbox-admission", Service::Mailbox)] {
+    let names = ["vault-admission", "mailbox-admission", "p2p-admission"];
+    for (name, service) in names.into_iter().zip([Service::Vault, Service::Mailbox, Service::P2p]) {
         all.extend(config.services.has(service).then(|| admission(config, name, service, party)));
     }
     all.extend(config.auth.iter().flat_map(|auth| tokens(auth, &refused_tokens(party))));

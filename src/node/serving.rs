@@ -17,6 +17,7 @@ use waystation_edge::tls::{Certificates, Tls, TlsServices};
 use waystation_edge::{Edge, EdgeSettings, Parts, accept, metrics_port};
 use waystation_observe::logs;
 use waystation_p2p::TurnCredentialsSettings;
+use waystation_p2p::admission::Passes;
 use waystation_security::admission::Admission;
 use waystation_security::cluster_secret::ClusterSecret;
 use waystation_security::proxies::TrustedProxies;
@@ -81,7 +82,8 @@ impl Start<'_> {
         let config = self.config;
         let Some(settings) = &config.auth else { return Ok(None) };
         let saved = SavedKeys::new(node.cluster.records.clone(), Seal::new(secret, &config.cluster.cluster_id)?);
-        let auth = Auth::start(settings, &config.outbound(), saved, config.limits.tracked_addresses, edge);
+        let peers = node.p2p.as_ref().map(|host| host.gate().clone());
+        let auth = Auth::start(settings, &config.outbound(), saved, config.limits.tracked_addresses, peers, edge);
         auth.map(Some).map_err(StartError::KeyServer)
     }
 
@@ -100,6 +102,7 @@ impl Start<'_> {
         let services = Services {
             edge: http.edge.clone(),
             gate: ServiceGate::new(config.services, self.metrics.clone()),
+            passes: auth.as_ref().map(|_| Passes::start(config, node.cluster.records.clone(), &self.supervisor)),
             auth,
             turn: turn.map(Arc::new),
             vault: node.vault.clone(),

@@ -10,7 +10,7 @@ mod moves;
 mod releases;
 mod tags;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -72,6 +72,9 @@ pub const MAX_TAGGED: usize = 100;
 const PAGE: usize = 200;
 const PAUSE: Duration = Duration::from_millis(20);
 
+/// Is called with a record once this node's store has it.
+type Observer = Box<dyn Fn(&SharedRecord) + Send + Sync>;
+
 /// A node's replicated records. Clones share them.
 #[derive(Clone)]
 pub struct ReplicatedRecords {
@@ -87,6 +90,7 @@ pub struct ReplicatedRecords {
     lagging: Arc<Mutex<LaggingNodes>>,
     filter: Arc<Filter>,
     copy_queues: Arc<CopyQueues>,
+    observer: Arc<OnceLock<Observer>>,
 }
 
 impl ReplicatedRecords {
@@ -105,6 +109,7 @@ impl ReplicatedRecords {
             blocks: Arc::default(),
             filter: Arc::default(),
             copy_queues,
+            observer: Arc::default(),
         }
     }
 
@@ -179,6 +184,26 @@ impl ReplicatedRecords {
         let body = Body::StoreShared(StoreShared { record: Some(record) });
         self.links.ask_each(view.other_stores(), &body, NODE_TIMEOUT).count().await;
         Ok(())
+    }
+
+    /// Passes a record that this node has stored to the stores and observers of all live nodes that answer.
+    pub async fn announce(&self, record: SharedRecord) {
+        self.tell_observer(&record);
+        let view = self.view.borrow().clone();
+        let body = Body::StoreShared(StoreShared { record: Some(record) });
+        self.links.ask_each(view.others(), &body, NODE_TIMEOUT).count().await;
+    }
+
+    /// Calls `observer` with each record that is announced, or that another node sends. Only the first call has an
+    /// effect.
+    pub fn observe(&self, observer: impl Fn(&SharedRecord) + Send + Sync + 'static) {
+        self.observer.get_or_init(|| Box::new(observer));
+    }
+
+    fn tell_observer(&self, record: &SharedRecord) {
+        if let Some(observer) = self.observer.get() {
+            observer(record);
+        }
     }
 
     /// Finds the record of that kind and id on any node. After a pause of this process, it asks again until the other
@@ -324,6 +349,20 @@ impl ReplicatedRecords {
         Ok(self.records.scan(&tag_prefix(kind, tag), None, MAX_TAGGED, time::now()).await?.len())
     }
 
+    /// Like [`ReplicatedRecords::count_tagged_here`], up to `most`.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn count_tagged_up_to(&self, kind: &str, tag: &str, most: usize) -> Result<usize, StoreError> {
+        let (prefix, mut after, mut count) = (tag_prefix(kind, tag), None, 0);
+        while count < most
+            && let Some(page) = self.records.next_page(&prefix, &mut after, most - count).await?
+        {
+            count += page.len();
+        }
+        Ok(count)
+    }
+
     /// Whether this node has an unexpired record of that kind and id.
     ///
     /// # Errors
@@ -337,7 +376,8 @@ impl ReplicatedRecords {
         let Some(record) = offered.record else {
             return reply::Body::Failed("no record".to_owned());
         };
-        match self.check_room(&record).and_then(|()| self.merge(&record)).await {
+        let stored = self.check_room(&record).and_then(|()| self.merge(&record)).await;
+        match stored.inspect(|()| self.tell_observer(&record)) {
             Ok(()) => reply::Body::Done(Default::default()),
             Err(error) => reply::Body::Failed(error.to_string()),
         }
@@ -392,7 +432,10 @@ impl ReplicatedRecords {
 
     /// Fails with [`StoreError::DiskFull`] if a client's record would use the disk's reserve. Records that do not grow
     /// are always allowed, so that clients can still renew and remove them.
-    async fn check_room(&self, record: &SharedRecord) -> Result<(), StoreError> {
+    ///
+    /// # Errors
+    /// Also when the store fails.
+    pub async fn check_room(&self, record: &SharedRecord) -> Result<(), StoreError> {
         let bytes = record.value.len();
         let is_essential = !COPIED.contains(&record.kind.as_str());
         if bytes <= BLANK_BYTES || record.kind == BLOCK || self.records.admits(bytes, is_essential) {

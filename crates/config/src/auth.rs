@@ -265,6 +265,10 @@ mod tests {
         assert!(!half_open.contains("use mailboxes"));
         assert_eq!(notes(&[SECRET, ("RELAY_SERVICES", "vault,mailbox,turn")]), "");
         assert_eq!(notes(&[]), "");
+        for all in ["vault,mailbox,p2p", "Vaults, mailboxes, libp2p", "all"] {
+            let config = Config::from_pairs([SECRET, ("RELAY_AUTH_SERVICES", all)]).unwrap();
+            assert_eq!((config.notes.len(), &*config.admission()), (0, "on for vault and mailbox and p2p"));
+        }
     }
 
     #[test]

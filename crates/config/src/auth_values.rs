@@ -7,7 +7,7 @@ use http::Uri;
 
 use super::parse;
 use super::secret::Secret;
-use super::service_set::{Service, ServiceSet};
+use super::service_set::{ALL, Service, ServiceSet};
 
 /// The shortest secret, in bytes: HS256 needs a key as long as its hash (RFC 7518, section 3.2).
 pub(super) const MIN_SIGNING_SECRET_BYTES: usize = 32;
@@ -43,7 +43,10 @@ pub(super) fn signing_secret(bytes: &[u8]) -> Option<Secret> {
     parse::secret(bytes).filter(|secret| secret.expose().len() >= MIN_SIGNING_SECRET_BYTES && !is_key)
 }
 
-/// Parses the services that ask for a token. The protocols of libp2p and TURN have no place for one.
+/// Parses the services that ask for a token. The protocol of TURN has no place for one.
 pub(super) fn services(text: &str) -> Option<ServiceSet> {
-    ServiceSet::parse(text).filter(|set| !set.has(Service::P2p) && !set.has(Service::Turn))
+    if text.eq_ignore_ascii_case(ALL) {
+        return Some(ServiceSet::of(|service| service != Service::Turn));
+    }
+    ServiceSet::parse(text).filter(|set| !set.has(Service::Turn))
 }

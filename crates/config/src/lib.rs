@@ -360,6 +360,7 @@ impl Config {
     fn open_services(&self) -> Vec<String> {
         let Some(auth) = &self.auth else { return Vec::new() };
         let is_open = |service| self.services.has(service) && !auth.services.has(service);
+        let is_p2p_open = self.p2p.enabled && !auth.services.has(Service::P2p);
         let found = [
             (is_open(Service::Vault), "vaults: add vault to RELAY_AUTH_SERVICES, or leave it out of RELAY_SERVICES"),
             (
@@ -367,11 +368,12 @@ impl Config {
                 "mailboxes: add mailbox to RELAY_AUTH_SERVICES, or leave it out of RELAY_SERVICES",
             ),
             (
-                self.p2p.enabled && self.reservation_peers.allows_all(),
-                "the libp2p relay: list your peers in RELAY_P2P_RESERVATION_PEERS, or leave p2p out of RELAY_SERVICES",
+                is_p2p_open && self.reservation_peers.allows_all(),
+                "the libp2p relay: add p2p to RELAY_AUTH_SERVICES, list your peers in RELAY_P2P_RESERVATION_PEERS, \
+                 or leave p2p out of RELAY_SERVICES",
             ),
             (
-                self.p2p.enabled && self.turn.enabled && self.turn.p2p_credentials,
+                is_p2p_open && self.turn.enabled && self.turn.p2p_credentials,
                 "TURN, because every libp2p peer gets credentials: set RELAY_TURN_P2P_CREDENTIALS=false",
             ),
         ];

@@ -36,7 +36,8 @@ impl Service {
     }
 
     /// Parses a name in any case, also as the manual writes it in a sentence.
-    fn parse(word: &str) -> Option<Self> {
+    #[doc(hidden)]
+    pub fn parse(word: &str) -> Option<Self> {
         match word.to_ascii_lowercase().as_str() {
             "vault" | "vaults" => Some(Self::Vault),
             "mailbox" | "mailboxes" => Some(Self::Mailbox),

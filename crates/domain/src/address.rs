@@ -14,6 +14,14 @@ impl AddressKey {
     /// The key shared by all addresses that are not tracked because the table is full. No client has it: the
     /// unspecified address is no source address (RFC 1122, section 3.2.1.3).
     pub const OVERFLOW: Self = Self(IpAddr::V6(Ipv6Addr::UNSPECIFIED));
+
+    /// The key of an admitted user, who counts in place of an address. It is the subject's digest in the form of a
+    /// multicast address, which is no source address either (RFC 4291, section 2.7).
+    #[must_use]
+    pub fn of_subject(mut digest: [u8; 16]) -> Self {
+        digest[0] = 0xff;
+        Self(digest.into())
+    }
 }
 
 impl From<IpAddr> for AddressKey {

@@ -143,7 +143,7 @@ impl AutoNat {
 
     /// Opens another connection to the peer of `connection`, at any of these addresses.
     async fn dial(&self, connection: &Connection, mut addresses: Vec<Multiaddr>) -> Result<Arc<Connection>, DialError> {
-        if addresses.is_empty() || connection.address.is_some_and(|from| self.rates.check(from).is_err()) {
+        if addresses.is_empty() || connection.limit_key().is_some_and(|from| self.rates.check(from).is_err()) {
             return Err(DialError::Refused);
         }
         let dialling = async {

@@ -25,6 +25,7 @@ use waystation_store::Records;
 
 use super::address_checks;
 use super::addresses::Addresses;
+use super::admission::Gate;
 use super::autonat::AutoNat;
 use super::circuit::Circuits;
 use super::connections::{Connections, OpenConnection};
@@ -119,12 +120,20 @@ impl Host {
         let circuits = Circuits::new(config, key.clone(), addresses.clone(), context.clone());
         let gossip =
             (!p2p.gossip.topics.is_empty()).then(|| Gossip::start(config, connections.clone(), context.clone()));
+        let admission = Arc::new(Admission::new(AdmissionLimits {
+            connections: p2p.max_connections,
+            connections_per_address: p2p.address_max_connections,
+            requests_per_minute: p2p.address_rate,
+            tracked_addresses: config.limits.tracked_addresses,
+        }));
+        let rendezvous = Rendezvous::open(config, records.clone(), context.clone()).await?;
         let protocols = Protocols {
+            gate: Gate::new(config, admission.clone(), connections.clone(), rendezvous.clone(), context.clone()),
             circuits: circuits.clone(),
-            rendezvous: Rendezvous::open(config, records.clone(), context.clone()).await?,
+            rendezvous,
             directory: Directory::open(config, addresses.clone(), records, context.clone()).await?,
             turn_credentials: turn_credentials.map(|settings| TurnCredentials::new(settings, context.metrics.clone())),
-            gossip: gossip.clone(),
+            gossip,
             mailboxes: config.services.has(Service::Mailbox).then(Arc::default),
             gifs: GifSearch::start(config, context.clone())?,
             autonat: Arc::new(autonat),
@@ -136,12 +145,6 @@ impl Host {
         if let Err(error) = membership.publish(info_key, needs).await {
             tracing::warn!(%error, "could not tell the other nodes that this one serves rendezvous");
         }
-        let admission = Arc::new(Admission::new(AdmissionLimits {
-            connections: p2p.max_connections,
-            connections_per_address: p2p.address_max_connections,
-            requests_per_minute: p2p.address_rate,
-            tracked_addresses: config.limits.tracked_addresses,
-        }));
         let limits = ConnectionLimits {
             admission: admission.clone(),
             headroom: config.headroom("RELAY_P2P_MAX_CONNECTIONS", 1, 6 << 10),
@@ -159,7 +162,7 @@ impl Host {
             observed: ObservedAddresses::default(),
             membership,
             idle_timeout: p2p.idle_timeout,
-            gossip,
+            protocols: protocols.clone(),
             to_close,
             to_dial,
             dials: HashMap::new(),
@@ -185,10 +188,17 @@ impl Host {
         })
     }
 
+    /// The admissions of its peers.
+    #[must_use]
+    pub fn gate(&self) -> &Arc<Gate> {
+        &self.protocols.gate
+    }
+
     /// Applies reloaded limits.
     pub fn reconfigure(&self, config: &Config) {
         let Protocols { circuits, rendezvous, directory, turn_credentials, autonat, .. } = &self.protocols;
         self.admission.set_address_limits(config.p2p.address_max_connections, config.p2p.address_rate);
+        self.gate().reconfigure(config);
         circuits.reconfigure(config);
         rendezvous.reconfigure(config);
         directory.reconfigure(config);
@@ -257,6 +267,8 @@ impl Host {
         for open in self.connections.all() {
             if open.connection.is_blocked(self.context.cluster.blocklist()) {
                 self.connections.close(open.connection.id).await;
+            } else if open.connection.subject().is_some_and(|subject| self.context.cluster.blocklist().has(subject)) {
+                open.connection.review_admission();
             }
         }
     }

@@ -4,6 +4,7 @@
 //!   its swarm. `shared_port` takes the peers that connect to the TLS port for clients.
 //! - [`identity`] has its key, [`addresses`] the addresses that it announces, and `address_checks` finds those that fail.
 //! - [`streams`] passes each stream that a peer opens to the service of its protocol; `protocols` lists the services.
+//! - [`admission`] keeps out the peers for which no user has shown a token.
 //! - [`circuit`] is circuit relay version 2: reservations for peers that cannot be reached directly, and circuits to
 //!   them. The two ends of a circuit may be connected to different nodes.
 //! - [`rendezvous`] finds peers by namespace, [`directory`] by display name.
@@ -13,6 +14,7 @@
 
 mod address_checks;
 pub mod addresses;
+pub mod admission;
 mod autonat;
 mod boxed;
 pub mod circuit;

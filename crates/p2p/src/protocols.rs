@@ -1,12 +1,14 @@
-//! Maps each libp2p protocol to the service that handles its streams.
+//! Maps each libp2p protocol to the service that handles its streams, and keeps strangers from them.
 
 use std::sync::Arc;
 
 use libp2p::{PeerId, Stream, StreamProtocol, ping};
 use tokio::sync::SetOnce;
 
+use waystation_config::Service;
 use waystation_platform::time;
 
+use super::admission::Gate;
 use super::autonat::{self, AutoNat};
 use super::circuit::{Circuits, HOP};
 use super::connections::Connections;
@@ -17,12 +19,13 @@ use super::gossip::{self, Gossip};
 use super::mailbox::{self, MAILBOX, Serve};
 use super::refusal::StreamRefusal;
 use super::rendezvous::{RENDEZVOUS, Rendezvous};
-use super::streams::{Connection, ConnectionFuture, KeepAlive, RequestKind, RequestPermit, Services};
+use super::streams::{Connection, ConnectionFuture, KeepAlive, NotAdmitted, RequestKind, RequestPermit, Services};
 use super::turn_credentials::{TURN_CREDENTIALS, TurnCredentials};
 
 /// The libp2p services of a node.
 #[derive(Clone)]
 pub struct Protocols {
+    pub gate: Arc<Gate>,
     pub circuits: Circuits,
     pub rendezvous: Rendezvous,
     /// Profiles, searched by display name.
@@ -69,10 +72,51 @@ impl Protocols {
             drop((permit, keep_alive));
         });
     }
-}
 
-impl Services for Protocols {
-    fn inbound_stream(&self, connection: &Arc<Connection>, protocol: StreamProtocol, stream: Stream) {
+    /// Subscribes at a peer that supports gossipsub, once it is admitted.
+    pub fn identified(&self, connection: &Arc<Connection>, mut protocols: Vec<StreamProtocol>) {
+        let Some(gossip) = self.gossip.clone() else { return };
+        protocols.retain(|protocol| gossip::PROTOCOLS.contains(protocol));
+        if !connection.is_stranger() {
+            gossip.identified(connection, &protocols);
+        } else if !protocols.is_empty()
+            && let Some(permit) = RequestPermit::acquire(connection, RequestKind::Greeting)
+        {
+            let (gate, connection) = (self.gate.clone(), connection.clone());
+            self.context.spawn(async move {
+                if gate.standing(&connection).wait(Service::P2p).await {
+                    gossip.identified(&connection, &protocols);
+                }
+                drop(permit);
+            });
+        }
+    }
+
+    /// Serves a stream if its peer turns out to be admitted. A gossipsub stream waits for that, unread, as long as the
+    /// connection lasts, because js-libp2p would open no other.
+    fn serve_once_admitted(&self, connection: Arc<Connection>, protocol: StreamProtocol, stream: Stream) {
+        let (this, metrics) = (self.clone(), self.context.metrics.clone());
+        let kind = if gossip::PROTOCOLS.contains(&protocol) { RequestKind::Gossip } else { RequestKind::Admission };
+        let Some(permit) = RequestPermit::acquire(&connection, kind) else {
+            return metrics.refuse(&metrics.p2p.streams_refused, &StreamRefusal::Busy, None);
+        };
+        self.context.spawn(async move {
+            let admitted = this.gate.admit(&connection, service_of(&protocol)).await;
+            if let Err(why) = admitted.and(connection.admission(Service::P2p)) {
+                metrics.refuse(&metrics.p2p.streams_refused, &why, None);
+                if protocol == HOP {
+                    return Circuits::deny(stream, why == NotAdmitted::Unavailable).await;
+                }
+                if kind != RequestKind::Gossip || !this.gate.standing(&connection).wait(Service::P2p).await {
+                    return;
+                }
+            }
+            drop(permit);
+            this.serve(&connection, protocol, stream);
+        });
+    }
+
+    fn serve(&self, connection: &Arc<Connection>, protocol: StreamProtocol, stream: Stream) {
         let peer = connection.clone();
         if protocol == HOP {
             self.handle(connection, RequestKind::Circuit, self.circuits.clone().hop(peer, stream));
@@ -96,8 +140,29 @@ impl Services for Protocols {
             self.handle(connection, RequestKind::Gossip, gossip.clone().handle(peer, protocol, stream));
         }
     }
+}
+
+/// The service that a peer's token must list for this protocol, in addition to libp2p.
+fn service_of(protocol: &StreamProtocol) -> Service {
+    if *protocol == TURN_CREDENTIALS { Service::Turn } else { Service::P2p }
+}
+
+impl Services for Protocols {
+    fn inbound_stream(&self, connection: &Arc<Connection>, protocol: StreamProtocol, stream: Stream) {
+        let needed = [Service::P2p, service_of(&protocol)];
+        // A mailbox stream is checked later, because it may carry a token of its own.
+        if !self.gate.is_required || protocol == MAILBOX || needed.iter().all(|of| connection.admission(*of).is_ok()) {
+            self.serve(connection, protocol, stream);
+        } else {
+            self.serve_once_admitted(connection.clone(), protocol, stream);
+        }
+    }
 
     fn connected(&self, connection: &Arc<Connection>) {
+        if self.gate.is_required {
+            // This makes the peer a stranger before any service can find its connection.
+            self.gate.standing(connection);
+        }
         self.connections.add(connection, time::now());
         let total = self.context.metrics.p2p.connections.inc() + 1;
         tracing::debug!("peer connected: {} (total connections: {total})", connection.peer);

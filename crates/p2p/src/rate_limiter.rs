@@ -32,7 +32,7 @@ pub struct Payer {
 
 impl From<&Connection> for Payer {
     fn from(connection: &Connection) -> Self {
-        Self { peer: peer_key(&connection.peer), address: connection.address }
+        Self { peer: peer_key(&connection.peer), address: connection.limit_key() }
     }
 }
 
@@ -71,4 +71,9 @@ impl<R: Copy> RateLimiter<R> {
 pub fn peer_key(peer: &PeerId) -> DigestKey {
     let digest: [u8; 32] = Sha256::digest(peer.to_bytes()).into();
     DigestKey(std::array::from_fn(|at| digest[at]))
+}
+
+/// The digest of a subject as TURN user names and stored records have it.
+pub fn hex_of(subject: DigestKey) -> String {
+    format!("{:032x}", u128::from_be_bytes(subject.0))
 }

@@ -10,6 +10,7 @@ refusals! {
         AddressFull = "address_connections", "RELAY_P2P_ADDRESS_MAX_CONNECTIONS";
         Blocked = "blocked";
         PeerFull = "peer", "RELAY_P2P_PEER_MAX_CONNECTIONS";
+        SubjectFull = "subject_connections", "RELAY_SUBJECT_MAX_CONNECTIONS";
         AddressRate = "address_rate", "RELAY_P2P_ADDRESS_RATE_LIMIT";
         /// Too many QUIC handshakes are in progress, in all or from the address.
         Handshakes = "beginning";

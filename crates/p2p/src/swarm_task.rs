@@ -21,9 +21,9 @@ use super::addresses::{Addresses, NODE_INFO_KEY};
 use super::autonat::{DialCommand, DialResult};
 use super::boxed::Boxed;
 use super::context::SWEEP_INTERVAL;
-use super::gossip::Gossip;
 use super::ip::ip_of;
 use super::observed_addresses::ObservedAddresses;
+use super::protocols::Protocols;
 use super::swarm::{Behaviour, BehaviourEvent};
 
 pub struct SwarmTask {
@@ -33,7 +33,7 @@ pub struct SwarmTask {
     pub observed: ObservedAddresses,
     pub membership: Membership,
     pub idle_timeout: Duration,
-    pub gossip: Option<Gossip>,
+    pub protocols: Protocols,
     pub to_close: mpsc::Receiver<ConnectionId>,
     pub to_dial: mpsc::Receiver<DialCommand>,
     /// The connections that are being opened, and who waits for them.
@@ -113,9 +113,7 @@ impl SwarmTask {
                 let is_named_go_libp2p =
                     ["kubo", "go-ipfs", "go-libp2p"].iter().any(|name| info.agent_version.contains(name));
                 connection.is_named_go_libp2p.store(is_named_go_libp2p, Ordering::Relaxed);
-                if let Some(gossip) = &self.gossip {
-                    gossip.identified(&connection, &info.protocols);
-                }
+                self.protocols.identified(&connection, info.protocols);
                 connection.record_format_probe.identify_received();
                 // libp2p's identify passes on only records in this format.
                 if info.signed_peer_record.is_some() {

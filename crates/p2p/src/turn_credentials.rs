@@ -1,8 +1,8 @@
 //! Issues credentials for a TURN server (`/dusk/turn-credentials/1.0.0`). The server shares a secret with this relay,
 //! and accepts the credentials for about a day.
 //!
-//! The credentials always name the peer that asks, even if its request names another, so that the TURN server can count
-//! the use of each peer.
+//! The credentials always name the peer that asks or its subject, even if its request names another, so that the TURN
+//! server can count the use of each.
 
 use std::fmt::Display;
 use std::num::NonZeroU32;
@@ -20,7 +20,7 @@ use waystation_security::turn_password::turn_password;
 use waystation_wire::p2p::turn_credentials::{MAX_REQUEST_BYTES, Request, Response};
 
 use super::framing;
-use super::rate_limiter::{ONE, Payer, RateLimiter};
+use super::rate_limiter::{ONE, Payer, RateLimiter, hex_of};
 use super::refusal::StreamRefusal;
 use super::streams::Connection;
 
@@ -80,10 +80,11 @@ impl TurnCredentials {
     /// no server get no answer: the protocol has no error response.
     pub async fn handle(self: Arc<Self>, connection: Arc<Connection>, mut stream: Stream) -> Result<(), StreamRefusal> {
         let metrics = &self.metrics;
+        let user = connection.subject().map_or_else(|| connection.peer.to_base58(), hex_of);
         // Malformed requests count against the rate limit too.
         let rate = self.rates.charge(Payer::from(&*connection), ONE);
         framing::read_request(&mut stream, MAX_REQUEST_BYTES, REQUEST_TIMEOUT, Request::read).await?;
-        let issue = |()| self.settings.credentials(&connection.peer, time::now()).ok_or(CredentialsRefusal::NoServer);
+        let issue = |()| self.settings.credentials(&user, time::now()).ok_or(CredentialsRefusal::NoServer);
         match rate.and_then(issue) {
             Ok(response) => {
                 metrics.p2p.turn_credentials.inc();

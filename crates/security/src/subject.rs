@@ -21,6 +21,12 @@ impl Subject {
         Self { key: DigestKey::of_subject(name), name: name.into(), messages }
     }
 
+    /// Returns a subject of which only the digest is known. Its name is empty.
+    #[must_use]
+    pub fn unnamed(key: DigestKey, messages: Arc<KeyedLimiter<DigestKey>>) -> Self {
+        Self { key, name: Arc::default(), messages }
+    }
+
     /// The name, for an operator who asks for it.
     #[must_use]
     pub fn reveal(&self) -> &str {

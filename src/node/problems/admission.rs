@@ -64,6 +64,7 @@ mod tests {
         assert_eq!(differs(&[("RELAY_AUTH_SECRET", &new), ("RELAY_AUTH_SECONDARY_SECRET", &old)]), None);
         assert_eq!(differs(&[("RELAY_AUTH_AUDIENCE", "b, a"), ("RELAY_SERVICES", "mailbox")]), None);
         assert_eq!(differs(&[("RELAY_AUTH_SERVICES", "vault")]), Some("mailbox-admission"));
+        assert_eq!(differs(&[("RELAY_AUTH_SERVICES", "all")]), Some("p2p-admission"));
         for name in ["RELAY_AUTH_SECRET", "RELAY_AUTH_AUDIENCE", "RELAY_AUTH_ISSUER", "RELAY_AUTH_AUDIENCE_CLAIM"] {
             assert_eq!(differs(&[(name, &new)]), Some(name));
         }

@@ -67,7 +67,7 @@ settings! {
     SUBJECT_MAX_CONNECTIONS = Setting::new(
         "RELAY_SUBJECT_MAX_CONNECTIONS",
         count(1, 10_000_000),
-        "Maximum open WebSockets per user, as identified by the token's subject (sub)",
+        "Maximum open WebSockets per user (the token's subject). The same limit applies to libp2p connections",
     )
     .or("100");
     SUBJECT_RATE_LIMIT = Setting::new(

@@ -10,7 +10,7 @@
 //! | `key_fetcher`, `saved_keys` | download a JWK Set, and save it for the next start |
 //! | `check` | checks a token without a running node |
 //! | `request` | finds the token of an HTTP request, and guards routes |
-//! | `socket` | closes a WebSocket when its token expires, and accepts renewed tokens |
+//! | `socket` | closes a WebSocket or mailbox stream when its token expires, and accepts renewed tokens |
 //! | `refusal` | the reasons for refusing a client, and how they are sent |
 
 mod check;
@@ -31,10 +31,11 @@ pub use check::check;
 use key_fetcher::KeyFetcher;
 use key_server::KeyServer;
 use policy::{Policy, Rejected, Verified};
+pub(super) use refusal::RETRY_AFTER;
 pub use refusal::{AuthRefusal, Fault};
 pub(super) use request::token_of;
 pub use saved_keys::SavedKeys;
-pub(super) use socket::Denial;
+pub(super) use socket::{Denial, Grant};
 use token::Token;
 use waystation_config::{AuthConfig, Service, ServiceSet};
 use waystation_domain::address::AddressKey;
@@ -42,6 +43,7 @@ use waystation_domain::clock::Millis;
 use waystation_observe::log_limiter;
 use waystation_observe::refusals::Refusal;
 use waystation_outbound::Outbound;
+use waystation_p2p::admission::Gate;
 use waystation_platform::time;
 use waystation_security::jwk_set::JwkSet;
 use waystation_security::limiter::{DigestKey, KeyedLimiter};
@@ -58,6 +60,8 @@ pub struct Auth {
     messages: Arc<KeyedLimiter<DigestKey>>,
     connections: Quota<DigestKey>,
     max_connections: AtomicUsize,
+    /// The admissions of libp2p peers; `None` if the node serves none.
+    peers: Option<Arc<Gate>>,
     edge: Edge,
 }
 
@@ -65,9 +69,11 @@ pub struct Auth {
 type FetchedSet<'a> = (&'a KeyServer, Arc<JwkSet>);
 
 /// A client whose token is valid.
-struct Admitted {
-    subject: Subject,
-    expires: Millis,
+#[derive(Clone)]
+pub(super) struct Admitted {
+    pub subject: Subject,
+    pub services: ServiceSet,
+    pub expires: Millis,
 }
 
 impl Auth {
@@ -81,6 +87,7 @@ impl Auth {
         outbound: &Outbound,
         saved: SavedKeys,
         tracked: usize,
+        peers: Option<Arc<Gate>>,
         edge: &Edge,
     ) -> Result<Arc<Self>, rustls::Error> {
         let (policy, saved, mut key_servers) = (Policy::new(config), Arc::new(saved), Vec::new());
@@ -98,6 +105,7 @@ impl Auth {
             messages: Arc::new(KeyedLimiter::per_minute(config.subject_message_rate, tracked)),
             connections: Quota::default(),
             max_connections: config.subject_max_connections.into(),
+            peers,
             edge: edge.clone(),
         }))
     }
@@ -107,6 +115,11 @@ impl Auth {
         self.requests.set_rate(config.subject_rate);
         self.messages.set_rate(config.subject_message_rate);
         self.max_connections.store(config.subject_max_connections, Ordering::Relaxed);
+    }
+
+    /// Most connections of one subject.
+    pub(crate) fn max_connections(&self) -> usize {
+        self.max_connections.load(Ordering::Relaxed)
     }
 
     /// Whether the clients of `service` need a token.
@@ -123,9 +136,11 @@ impl Auth {
     }
 
     /// Checks a token, and charges one request to its subject's rate limit. A refusal is not counted in the metrics
-    /// here, because the caller may still serve the client without a token.
-    async fn admit(&self, token: Option<&str>) -> Result<Admitted, AuthRefusal> {
-        let Verified { subject, expires, by_secondary } = self.verify(token.ok_or(AuthRefusal::Missing)?).await?;
+    /// here, because the caller may still serve the client without a token. The token must be good for one of the
+    /// `wanted` services, if there are any.
+    async fn admit(&self, token: Option<&str>, wanted: &[Service]) -> Result<Admitted, AuthRefusal> {
+        let Verified { subject, services, expires, by_secondary } =
+            self.verify(token.ok_or(AuthRefusal::Missing)?).await?;
         let metrics = &self.edge.metrics;
         if by_secondary {
             metrics.used_secondary("auth");
@@ -135,8 +150,12 @@ impl Auth {
             return Err(AuthRefusal::Blocked);
         }
         self.requests.check(subject.key()).map_err(|_| AuthRefusal::SubjectRate)?;
+        let services = services.unwrap_or(ServiceSet::of(|_| true));
+        if !wanted.is_empty() && !wanted.iter().any(|service| services.has(*service)) {
+            return Err(AuthRefusal::Service);
+        }
         metrics.edge.admitted.inc();
-        Ok(Admitted { subject, expires })
+        Ok(Admitted { subject, services, expires })
     }
 
     /// Verifies a token. If it fails in a way that a new key would explain, this refreshes the JWK Set and tries again.

@@ -4,12 +4,15 @@ use std::ops::Range;
 
 use super::refusal::{AuthRefusal, Fault};
 use super::token::Token;
-use waystation_config::{AuthConfig, Issuer, Secret};
+use waystation_config::{AuthConfig, Issuer, Secret, Service, ServiceSet};
 use waystation_domain::clock::Millis;
 use waystation_security::jwk_set::JwkSet;
 
 /// The longest claim `sub`, in bytes. OpenID Connect allows 255.
 pub const MAX_SUBJECT_BYTES: usize = 256;
+
+/// The claim that lists the services for which a token is good. Providers use `scope` for their own purposes.
+pub const SERVICES_CLAIM: &str = "waystation_services";
 
 /// How far the clock of the signer may be ahead, for the claim `nbf`.
 const LEEWAY_SECS: f64 = 60.0;
@@ -34,6 +37,8 @@ pub struct Policy {
 pub struct Verified {
     /// The user's name at this relay.
     pub subject: String,
+    /// The services that the token lists; `None` if it is good for all.
+    pub services: Option<ServiceSet>,
     /// The claim `exp`.
     pub expires: Millis,
     /// Whether the token was signed with the secondary secret.
@@ -74,7 +79,7 @@ impl Policy {
         let signature = token.verify(if takes_secret { &self.secrets } else { &[] }, keys);
         match (signature, self.subject(token, signer), issuer, self.audience(token), expiry(token, now)) {
             (Ok(by_secondary), Ok(subject), Ok(_), Ok(()), Ok(expires)) => {
-                Ok(Verified { subject, expires, by_secondary })
+                Ok(Verified { subject, services: services(token), expires, by_secondary })
             }
             (signature, subject, issuer, audience, expiry) => {
                 let is_signed = signature.is_ok();
@@ -144,6 +149,13 @@ impl Policy {
         let issuer = self.issuers[signer].name.as_ref().filter(|_| is_qualified);
         Ok(issuer.map_or_else(|| sub.to_owned(), |issuer| format!("{issuer}#{sub}")))
     }
+}
+
+/// Reads [`SERVICES_CLAIM`], which is an array or a text with spaces or commas. Anything that is not the name of a
+/// service allows nothing, so a later release can add names.
+fn services(token: &Token<'_>) -> Option<ServiceSet> {
+    let listed = || token.strings(SERVICES_CLAIM).flat_map(|list| list.split([' ', ','])).filter_map(Service::parse);
+    (!token.claim(SERVICES_CLAIM).is_null()).then(|| ServiceSet::of(|service| listed().any(|one| one == service)))
 }
 
 /// Checks the claims `exp` and `nbf` against `now`, and returns the token's expiry.

@@ -9,10 +9,11 @@ use http::{HeaderValue, StatusCode};
 use crate::problem::Problem;
 use waystation_observe::refusals;
 use waystation_observe::refusals::Refusal;
+use waystation_p2p::streams::NotAdmitted;
 use waystation_security::blocklist::BLOCKED;
 
 /// The `Retry-After` of a temporary refusal, for which no exact time is known.
-const RETRY_AFTER: Duration = Duration::from_secs(5);
+pub const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 refusals! {
     /// Why a client is not admitted. The label is also the reason that the client is told.
@@ -30,6 +31,8 @@ refusals! {
         Audience = "token_audience", "RELAY_AUTH_AUDIENCE";
         Issuer = "token_issuer", "RELAY_AUTH_ISSUER";
         OtherSubject = "token_subject";
+        Service = "token_service";
+        PeerUnavailable = "admission_unavailable";
         KeysUnavailable = "keys_unavailable";
         Blocked = "blocked";
         SubjectRate = "subject_rate", "RELAY_SUBJECT_RATE_LIMIT";
@@ -53,6 +56,17 @@ impl From<AuthRefusal> for Fault {
     }
 }
 
+impl From<NotAdmitted> for AuthRefusal {
+    fn from(why: NotAdmitted) -> Self {
+        match why {
+            NotAdmitted::Missing => Self::Missing,
+            NotAdmitted::Service => Self::Service,
+            NotAdmitted::Blocked => Self::Blocked,
+            _ => Self::PeerUnavailable,
+        }
+    }
+}
+
 impl AuthRefusal {
     pub(super) fn because(self, explanation: impl Into<String>) -> Fault {
         Fault { refusal: self, explanation: explanation.into() }
@@ -61,7 +75,7 @@ impl AuthRefusal {
     /// Whether the token was valid and its subject is refused. Such a refusal is not charged to the client's address,
     /// which other users may share.
     pub(super) fn is_of_subject(self) -> bool {
-        matches!(self, Self::Blocked | Self::SubjectRate | Self::SubjectConnections)
+        matches!(self, Self::Blocked | Self::Service | Self::SubjectRate | Self::SubjectConnections)
     }
 
     /// Explains the refusal to the developer of the client.
@@ -83,6 +97,8 @@ impl AuthRefusal {
             Self::Audience => "the claim aud of the token does not match RELAY_AUTH_AUDIENCE",
             Self::Issuer => "the claim iss of the token does not match RELAY_AUTH_ISSUER",
             Self::OtherSubject => "the new token is for another subject: connect again",
+            Self::Service => "the claim waystation_services of the token does not list this service",
+            Self::PeerUnavailable => "this node cannot tell now whether the peer is admitted: try again",
             Self::KeysUnavailable => "this node cannot fetch the keys of tokens now: try again, at any node",
             Self::Blocked => "the operator of this relay has blocked you",
             Self::SubjectRate => "the subject of the token has sent too many requests: wait, and repeat",
@@ -93,7 +109,9 @@ impl AuthRefusal {
     /// Returns the HTTP status, the close code of a WebSocket, and the error code that agents and vaults know.
     pub(super) fn codes(self) -> (StatusCode, u16, &'static str) {
         match self {
-            Self::KeysUnavailable => (StatusCode::SERVICE_UNAVAILABLE, 1013, "RELAY_UNAVAILABLE"),
+            Self::KeysUnavailable | Self::PeerUnavailable => {
+                (StatusCode::SERVICE_UNAVAILABLE, 1013, "RELAY_UNAVAILABLE")
+            }
             Self::SubjectRate | Self::SubjectConnections => (StatusCode::TOO_MANY_REQUESTS, 4429, "RELAY_RATE_LIMITED"),
             Self::Blocked => (StatusCode::FORBIDDEN, BLOCKED.0, "RELAY_UNAUTHORIZED"),
             _ => (StatusCode::UNAUTHORIZED, 4401, "RELAY_UNAUTHORIZED"),

@@ -14,6 +14,7 @@ use super::Auth;
 use crate::client::ClientInfo;
 use crate::problem::Problem;
 use crate::rate;
+use waystation_config::Service;
 use waystation_domain::spelling::bearer;
 use waystation_security::admission::Admission;
 
@@ -29,15 +30,24 @@ pub fn token_of(request: &Request) -> Option<String> {
 }
 
 impl Auth {
-    /// Makes `routes` refuse requests without a valid token. An admitted request gets its `Subject` as an extension.
-    pub(crate) fn guard<S: Clone + Send + Sync + 'static>(self: &Arc<Self>, routes: Router<S>) -> Router<S> {
-        routes.route_layer(from_fn_with_state(self.clone(), require_token))
+    /// Makes `routes` refuse requests without a valid token for one of the `wanted` services. An admitted request gets
+    /// its `Subject` and `Admitted` as extensions.
+    pub(crate) fn guard<S: Clone + Send + Sync + 'static>(
+        self: &Arc<Self>,
+        wanted: &[Service],
+        routes: Router<S>,
+    ) -> Router<S> {
+        routes.route_layer(from_fn_with_state((self.clone(), Arc::<[Service]>::from(wanted)), require_token))
     }
 }
 
 /// Middleware that checks the token. Each attempt is charged to the client's address and refunded if the token is
 /// valid, so that only failed attempts are rate-limited by address.
-async fn require_token(State(auth): State<Arc<Auth>>, mut request: Request, next: Next) -> Response {
+async fn require_token(
+    State((auth, wanted)): State<(Arc<Auth>, Arc<[Service]>)>,
+    mut request: Request,
+    next: Next,
+) -> Response {
     if let Err(limited) = rate::charge_budget(&auth.edge, &request, Admission::token) {
         let detail = "too many requests from your address were not admitted: wait, and repeat";
         let problem = Problem::new(StatusCode::TOO_MANY_REQUESTS, "rate_limited", detail);
@@ -46,10 +56,11 @@ async fn require_token(State(auth): State<Arc<Auth>>, mut request: Request, next
     }
     let address = ClientInfo::of(&auth.edge, request.extensions(), request.headers()).key;
     let token = token_of(&request);
-    match auth.admit(token.as_deref()).await {
+    match auth.admit(token.as_deref(), &wanted).await {
         Ok(admitted) => {
             auth.edge.admission.refund_token(address);
-            request.extensions_mut().insert(admitted.subject);
+            request.extensions_mut().insert(admitted.subject.clone());
+            request.extensions_mut().insert(admitted);
             next.run(request).await
         }
         Err(why) => {

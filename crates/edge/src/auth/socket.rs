@@ -1,4 +1,4 @@
-//! Enforces the token of a WebSocket for as long as the connection lasts.
+//! Enforces the token of a WebSocket, or of a mailbox stream of libp2p, for as long as the connection lasts.
 //!
 //! The connection is closed when the token expires or its subject is blocked. A client renews its token by sending the
 //! text message `Bearer TOKEN`. No protocol has another message of that form, so one wrapper serves all protocols.
@@ -8,12 +8,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Context;
 use std::time::Duration;
 
+use parking_lot::Mutex;
+
 use super::{Admitted, Auth, AuthRefusal};
-use waystation_config::Service;
+use waystation_config::{Service, ServiceSet};
 use waystation_domain::address::AddressKey;
 use waystation_domain::clock::Millis;
 use waystation_domain::spelling::bearer;
 use waystation_observe::refusals::Refusal;
+use waystation_p2p::streams::{Connection, NotAdmitted};
 use waystation_platform::time;
 use waystation_runtime::outbox::Outbox;
 use waystation_runtime::protocol::{Incoming, Priority, Protocol, Rest, Step};
@@ -22,6 +25,9 @@ use waystation_security::quota::Permit;
 use waystation_security::subject::Subject;
 use waystation_wire::dcp::session;
 
+/// The time between two checks of a stream whose peer's admission is being looked up anew.
+const RECHECK: Duration = Duration::from_millis(250);
+
 /// The admission of one WebSocket. It counts towards its subject's connection limit until it is dropped.
 pub struct Grant {
     auth: Arc<Auth>,
@@ -29,7 +35,17 @@ pub struct Grant {
     pub subject: Subject,
     /// The expiry of the newest token, in milliseconds since 1970.
     expires: AtomicU64,
+    scope: Mutex<Scope>,
+    /// The connection of the peer whose admission stands in for a token.
+    peer: Option<Arc<Connection>>,
     _connection: Permit<DigestKey>,
+}
+
+struct Scope {
+    /// The services of which a new token must list one.
+    wanted: Vec<Service>,
+    /// The services for which the newest token is good.
+    listed: ServiceSet,
 }
 
 /// The refusal of a WebSocket. It is sent after the upgrade, because a browser hides the HTTP status of a handshake.
@@ -40,17 +56,46 @@ pub struct Denial {
 }
 
 impl Auth {
-    /// Checks the token of a WebSocket handshake, and counts the connection for its subject.
+    /// Checks that the token of a WebSocket handshake is good for one of the `wanted` services, and counts the
+    /// connection for its subject.
     pub(crate) async fn admit_socket(
         self: &Arc<Self>,
         token: Option<String>,
+        wanted: Vec<Service>,
+        address: AddressKey,
+    ) -> Result<Grant, Denial> {
+        self.grant(self.admit(token.as_deref(), &wanted).await, wanted, address)
+    }
+
+    /// Admits a mailbox stream by its own token, or else by the admission of its peer.
+    pub(crate) async fn admit_stream(
+        self: &Arc<Self>,
+        token: Option<String>,
+        connection: &Arc<Connection>,
+        address: AddressKey,
+    ) -> Result<Grant, Denial> {
+        let wanted = vec![Service::Mailbox];
+        let (None, Some(gate)) = (&token, &self.peers) else { return self.admit_socket(token, wanted, address).await };
+        let admitted = gate.admit(connection, Service::Mailbox).await.map_err(AuthRefusal::from).and_then(|peer| {
+            self.requests.check(peer.subject).map_err(|_| AuthRefusal::SubjectRate)?;
+            let subject = Subject::unnamed(peer.subject, self.messages.clone());
+            Ok(Admitted { subject, services: peer.services, expires: Millis(0) })
+        });
+        Ok(Grant { peer: Some(connection.clone()), ..self.grant(admitted, wanted, address)? })
+    }
+
+    fn grant(
+        self: &Arc<Self>,
+        admitted: Result<Admitted, AuthRefusal>,
+        wanted: Vec<Service>,
         address: AddressKey,
     ) -> Result<Grant, Denial> {
         let deny = |why| Denial { auth: self.clone(), address, why };
-        let Admitted { subject, expires } = self.admit(token.as_deref()).await.map_err(deny)?;
-        let connection = self.connections.take_one(subject.key(), self.max_connections.load(Ordering::Relaxed));
+        let Admitted { subject, services, expires } = admitted.map_err(deny)?;
+        let connection = self.connections.take_one(subject.key(), self.max_connections());
         let _connection = connection.ok_or_else(|| deny(AuthRefusal::SubjectConnections))?;
-        Ok(Grant { auth: self.clone(), address, subject, expires: expires.0.into(), _connection })
+        let scope = Mutex::new(Scope { wanted, listed: services });
+        Ok(Grant { auth: self.clone(), address, subject, expires: expires.0.into(), scope, peer: None, _connection })
     }
 
     /// Counts the refusal and closes the socket with its code, unless the socket is closed already.
@@ -103,18 +148,47 @@ impl Protocol for Closing {
 impl Grant {
     /// Returns a protocol that runs `inner` for as long as the client has a valid token.
     pub fn wrap(self, inner: Box<dyn Protocol>, outbox: Outbox) -> Box<dyn Protocol> {
-        Box::new(Guarded { inner, grant: Arc::new(self), outbox })
+        Arc::new(self).wrap_shared(inner, outbox)
     }
 
-    fn time_left(&self) -> Duration {
-        Millis(self.expires.load(Ordering::Relaxed)).since(time::now())
+    /// Like [`Grant::wrap`], for a protocol that has yet to [choose](Grant::choose) its service.
+    pub fn wrap_shared(self: Arc<Self>, inner: Box<dyn Protocol>, outbox: Outbox) -> Box<dyn Protocol> {
+        Box::new(Guarded { inner, grant: self, outbox })
+    }
+
+    /// Narrows the grant to the service that the client turns out to want. Returns the refusal if the token is not
+    /// good for it.
+    pub fn choose(&self, service: Service) -> Option<Denial> {
+        let (mut scope, is_guarded) = (self.scope.lock(), self.auth.guards(service));
+        scope.wanted = Vec::from_iter(is_guarded.then_some(service));
+        let denial = || Denial { auth: self.auth.clone(), address: self.address, why: AuthRefusal::Service };
+        (is_guarded && !scope.listed.has(service)).then(denial)
+    }
+
+    /// Returns the time for which the grant is sure to last, or why it has ended.
+    fn time_left(&self) -> Result<Duration, AuthRefusal> {
+        let now = time::now();
+        let left = Millis(self.expires.load(Ordering::Relaxed)).since(now);
+        if !left.is_zero() {
+            return Ok(left);
+        }
+        match self.peer.as_ref().map(|peer| peer.admission(Service::Mailbox)) {
+            Some(Ok(peer)) if peer.subject == self.subject.key() => Ok(peer.until.since(now).max(RECHECK)),
+            Some(Ok(_)) => Err(AuthRefusal::OtherSubject),
+            Some(Err(NotAdmitted::Unavailable)) => Err(AuthRefusal::PeerUnavailable),
+            _ => Err(AuthRefusal::Expired),
+        }
     }
 
     /// Extends the grant to the expiry of a new token. Closes the socket if the token is refused or has another
     /// subject.
     async fn renew(self: Arc<Self>, token: String, outbox: Outbox) {
-        match self.auth.admit(Some(&token)).await {
-            Ok(new) if new.subject.key() == self.subject.key() => self.expires.store(new.expires.0, Ordering::Relaxed),
+        let wanted = self.scope.lock().wanted.clone();
+        match self.auth.admit(Some(&token), &wanted).await {
+            Ok(new) if new.subject.key() == self.subject.key() => {
+                self.expires.store(new.expires.0, Ordering::Relaxed);
+                self.scope.lock().listed = new.services;
+            }
             Ok(_) => self.auth.close(&outbox, AuthRefusal::OtherSubject, self.address),
             Err(why) => self.auth.close(&outbox, why, self.address),
         }
@@ -135,8 +209,8 @@ impl Guarded {
         let Grant { auth, subject, address, .. } = &*self.grant;
         if auth.is_blocked(subject) {
             auth.close(&self.outbox, AuthRefusal::Blocked, *address);
-        } else if self.grant.time_left().is_zero() {
-            auth.close(&self.outbox, AuthRefusal::Expired, *address);
+        } else if let Err(why) = self.grant.time_left() {
+            auth.close(&self.outbox, why, *address);
         } else {
             return step(self.inner.as_mut());
         }
@@ -168,7 +242,8 @@ impl Protocol for Guarded {
     }
 
     fn rest(&self) -> Option<Rest> {
-        self.inner.rest().map(|rest| Rest { at_most: rest.at_most.min(self.grant.time_left()), ..rest })
+        let left = self.grant.time_left().unwrap_or_default();
+        self.inner.rest().map(|rest| Rest { at_most: rest.at_most.min(left), ..rest })
     }
 
     fn proceed(&mut self, context: &mut Context<'_>) {

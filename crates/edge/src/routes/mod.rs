@@ -8,6 +8,7 @@ mod mailbox;
 mod mailbox_post;
 mod metrics;
 mod peer_mailbox;
+mod peers;
 mod root;
 mod turn_credentials;
 mod vault;
@@ -28,6 +29,7 @@ use waystation_config::Service;
 use waystation_federation::Federation;
 use waystation_mailbox::MailboxService;
 use waystation_p2p::TurnCredentialsSettings;
+use waystation_p2p::admission::Passes;
 use waystation_runtime::join_phase::JoinPhase;
 use waystation_runtime::readiness::Readiness;
 use waystation_vault::VaultService;
@@ -47,6 +49,8 @@ pub struct Services {
     pub gate: ServiceGate,
     /// Checks the tokens of clients; `None` if everybody is admitted.
     pub auth: Option<Arc<Auth>>,
+    /// Admits libp2p peers; `None` if everybody is admitted.
+    pub passes: Option<Arc<Passes>>,
     /// Issues TURN credentials; `None` if the node knows no TURN server.
     pub turn: Option<Arc<TurnCredentialsSettings>>,
     /// The vault service.
@@ -74,7 +78,7 @@ impl Services {
     /// Makes HTTP routes of `service` ask for a token, if it needs one. WebSockets do so in [`websocket::open`].
     fn admitting(&self, service: Service, routes: Router<Self>) -> Router<Self> {
         match self.auth_of(service) {
-            Some(auth) => auth.guard(routes),
+            Some(auth) => auth.guard(&[service], routes),
             None => routes,
         }
     }
@@ -101,6 +105,7 @@ pub fn public(services: Services, origins: Vec<String>) -> Router {
         .route("/ws-client/", get(root::socket))
         .route("/v1/mailboxes/{id}", get(mailbox::socket))
         .merge(admitting(Service::Mailbox, "/v1/mailboxes/{id}", post(mailbox_post::store)))
+        .merge(peers::routes(&services))
         .merge(turn_credentials::routes(&services))
         .fallback(mailbox::socket)
         .layer(from_fn_with_state(services.edge.clone(), throttling::new_work))

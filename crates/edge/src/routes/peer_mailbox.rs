@@ -41,7 +41,7 @@ async fn open(edge: Edge, auth: Option<Arc<Auth>>, mailbox: MailboxService, open
     let rate = edge.admission.upgrade(key).map_err(|_| Refused::RateLimit);
     let mut checked = None;
     if let Some(auth) = auth.filter(|_| rate.is_ok()) {
-        let verdict = auth.admit_socket(token, key).await;
+        let verdict = auth.admit_stream(token, &connection, key).await;
         if verdict.as_ref().err().is_none_or(Denial::is_of_subject) {
             edge.admission.refund_upgrade(key);
         }

@@ -62,7 +62,10 @@ impl Undecided {
         }
         let service = if MailboxProtocol::is_spoken(message) { Service::Mailbox } else { Service::Vault };
         self.gate.admit(service, &outbox)?;
-        if let Some(denial) = self.client.denial.as_ref().filter(|denial| denial.applies_to(service)) {
+        let unlisted = self.client.grant.as_ref().and_then(|grant| grant.choose(service));
+        if let Some(denial) =
+            self.client.denial.as_ref().or(unlisted.as_ref()).filter(|denial| denial.applies_to(service))
+        {
             return Ok(denial.close(&[service], &outbox));
         }
         if service == Service::Mailbox {

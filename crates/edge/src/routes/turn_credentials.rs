@@ -14,6 +14,7 @@ use super::Services;
 use crate::cors::{self, Cors};
 use crate::errors;
 use crate::problem::Problem;
+use waystation_config::Service;
 use waystation_platform::time;
 use waystation_security::subject::Subject;
 
@@ -23,7 +24,7 @@ pub fn routes(services: &Services) -> Router<Services> {
     // The route needs the method OPTIONS, or a preflight request would not reach its layers.
     let routes = Router::new().route("/v1/turn-credentials", get(issue).options(errors::unknown_route));
     let routes = match &services.auth {
-        Some(auth) => auth.guard(routes),
+        Some(auth) => auth.guard(&[Service::Turn], routes),
         None => routes,
     };
     routes.route_layer(from_fn_with_state(Cors::any(), cors::apply))

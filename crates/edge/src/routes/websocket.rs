@@ -1,13 +1,14 @@
 //! Opens WebSockets for all routes, so that the token check is in one place and no route can forget it.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 
 use super::Services;
-use crate::auth::{Denial, token_of};
+use crate::auth::{Denial, Grant, token_of};
 use crate::client::ClientInfo;
 use crate::errors::rate_limited;
 use crate::rate;
@@ -24,6 +25,8 @@ pub struct Client {
     pub outbox: Outbox,
     /// The subject of the client's token, if a token was required.
     pub subject: Option<Subject>,
+    /// The admission by that token, for a path at which the first message chooses the service.
+    pub grant: Option<Arc<Grant>>,
     /// Is set if the client has no valid token, on a path at which only some of the services need one.
     pub denial: Option<Denial>,
 }
@@ -53,7 +56,8 @@ pub async fn open(
             return rate_limited(limited);
         }
         let address = ClientInfo::of(edge, request.extensions(), request.headers()).key;
-        let verdict = auth.admit_socket(token_of(&request), address).await;
+        let wanted = offered.iter().copied().filter(|service| auth.guards(*service)).collect();
+        let verdict = auth.admit_socket(token_of(&request), wanted, address).await.map(Arc::new);
         if verdict.as_ref().err().is_none_or(Denial::is_of_subject) {
             edge.admission.refund_upgrade(address);
         }
@@ -64,12 +68,13 @@ pub async fn open(
     }
     let is_any_open = offered.iter().any(|service| gate.serves(*service) && services.auth_of(*service).is_none());
     let build = move |info: ClientInfo, outbox: Outbox| {
-        let client = Client { address: info.address, outbox: outbox.clone(), subject: None, denial: None };
+        let client = Client { address: info.address, outbox: outbox.clone(), subject: None, grant: None, denial: None };
         match checked {
             None => build(client),
             Some(Ok(grant)) => {
-                let protocol = build(Client { subject: Some(grant.subject.clone()), ..client });
-                grant.wrap(protocol, outbox)
+                let protocol =
+                    build(Client { subject: Some(grant.subject.clone()), grant: Some(grant.clone()), ..client });
+                grant.wrap_shared(protocol, outbox)
             }
             Some(Err(denial)) if is_any_open => build(Client { denial: Some(denial), ..client }),
             Some(Err(denial)) => denial.close(offered, &outbox),

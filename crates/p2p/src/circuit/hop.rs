@@ -89,6 +89,18 @@ impl Circuits {
         Ok(())
     }
 
+    /// Answers the request of a peer that is not admitted. A temporary refusal has the status of a full relay.
+    pub(crate) async fn deny(mut stream: Stream, is_temporary: bool) {
+        let request = framing::in_time(framing::read(&mut stream, MAX_MESSAGE_BYTES), REQUEST_TIMEOUT).await;
+        let Ok(Ok(request)) = request else { return };
+        let status = match read_hop(&request) {
+            Ok(HopRequest::Reserve) if is_temporary => Status::ReservationRefused,
+            Ok(_) if is_temporary => Status::ResourceLimitExceeded,
+            _ => Status::PermissionDenied,
+        };
+        framing::respond(stream, Some(&hop_status(status, Limit::default())), REQUEST_TIMEOUT).await;
+    }
+
     /// Connects the peer of `connection` to `target`, at whichever node that has its reservation.
     async fn connect(&self, connection: &Connection, target: &[u8]) -> Result<Circuit, Refused> {
         let span = span::open();

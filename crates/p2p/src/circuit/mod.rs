@@ -193,6 +193,6 @@ impl Circuits {
 
     /// The address to which the peer's use of the relay is charged; `None` if the peer is trusted.
     fn charged_address(&self, connection: &Connection) -> Option<AddressKey> {
-        connection.address.filter(|_| !self.inner.trusted.contains(&connection.peer))
+        connection.limit_key().filter(|_| !self.inner.trusted.contains(&connection.peer))
     }
 }

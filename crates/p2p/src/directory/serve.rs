@@ -73,7 +73,7 @@ impl Directory {
         let name = Name::from(name::validate(name)?);
         let peer = connection.peer;
         let relay = self.inner.relays.check(relay_addr, &peer)?;
-        if self.publish(connection.peer, connection.address, name.clone(), relay).await? {
+        if self.publish(connection.peer, connection.limit_key(), name.clone(), relay).await? {
             tracing::debug!("directory: registered peer {peer} as '{}' (relay: {relay_addr:?})", &*name);
         }
         Ok(())
@@ -81,7 +81,7 @@ impl Directory {
 
     /// Adds a tombstone even if there is no profile here, because one that another node has accepted may still arrive.
     async fn remove(&self, connection: &Connection) -> Result<(), DirectoryRefusal> {
-        self.publish(connection.peer, connection.address, Name::from(""), "".into()).await?;
+        self.publish(connection.peer, connection.limit_key(), Name::from(""), "".into()).await?;
         tracing::debug!("directory: removed profile for {}", connection.peer);
         Ok(())
     }

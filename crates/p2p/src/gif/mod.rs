@@ -123,7 +123,7 @@ impl GifSearch {
             return Ok(inner.empty_response.clone());
         }
         inner.rates.charge(connection.into(), ONE)?;
-        let mut pending = self.response_to(connection.address, query)?;
+        let mut pending = self.response_to(connection.limit_key(), query)?;
         let response = pending.wait_for(Option::is_some).await.map(|response| response.clone()).ok().flatten();
         Ok(response.unwrap_or_else(|| inner.empty_response.clone()))
     }

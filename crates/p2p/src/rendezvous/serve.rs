@@ -77,7 +77,7 @@ impl Rendezvous {
 
     async fn respond(&self, connection: &Connection, request: Request) -> Option<Vec<u8>> {
         let metrics = &self.inner.metrics;
-        let address = connection.address.filter(|_| !self.is_uncounted(connection, &request));
+        let address = connection.limit_key().filter(|_| !self.is_uncounted(connection, &request));
         let rate = address.map_or(Ok(()), |address| self.inner.requests.check(address));
         match request {
             Request::Register { namespace, record, ttl } => {
@@ -141,7 +141,7 @@ impl Rendezvous {
             ttl,
             expires: time::now().plus(Duration::from_secs(ttl)),
             format,
-            account: connection.address.map(Account::from),
+            account: connection.limit_key().map(Account::from),
         };
         {
             let _turn = connection.registering.lock().await;
@@ -167,6 +167,18 @@ impl Rendezvous {
         connection.has_registration(time::monotonic()) && self.inner.table.lock().usage(&connection.peer).live > 0
     }
 
+    /// Removes the registrations of a peer that has lost its admission, if it has made any on this connection.
+    pub(crate) async fn unregister_all(&self, connection: &Connection) {
+        if !self.is_registered(connection) {
+            return;
+        }
+        let is_own = |entry: &Registration| entry.peer == connection.peer && !entry.is_tombstone();
+        let own = self.inner.table.lock().page(Epoch::default(), usize::MAX, is_own);
+        for registration in own {
+            self.unregister(connection, &registration.namespace).await;
+        }
+    }
+
     /// Adds a tombstone even if there is no registration here, because one that another node has accepted may still
     /// arrive.
     async fn unregister(&self, connection: &Connection, namespace: &str) {
@@ -178,7 +190,7 @@ impl Rendezvous {
             let _ = self.check_at_owners(&Registration::longest_tombstone(&key, time::now())).await;
             let mut table = inner.table.lock();
             let stamp = inner.table.next_stamp(&mut table, &key);
-            let account = connection.address.map(Account::from);
+            let account = connection.limit_key().map(Account::from);
             let tombstone = table.tombstone(&key, stamp, account, &inner.config, time::now()).ok();
             tombstone.filter(|tombstone| table.insert(tombstone.clone()))
         };

@@ -61,7 +61,7 @@ pub struct Behaviour {
     limits: ConnectionLimits,
     protocols: Arc<[StreamProtocol]>,
     services: Arc<dyn Services>,
-    /// Permits of open connections, and of those in their handshake over TCP.
+    /// Permits of connections in their handshake over TCP. An open connection holds its own.
     permits: HashMap<ConnectionId, Permit>,
     /// Permits of connections in their QUIC handshake. Anybody can begin one with a spoofed source address, so they have
     /// a quota of their own.
@@ -112,7 +112,7 @@ impl Behaviour {
         if address.is_some_and(|address| self.limits.admission.request(address).is_err()) {
             return Err(self.refuse(ConnectionRefusal::AddressRate, address));
         }
-        if self.limits.headroom.is_some_and(|headroom| !headroom.admits(self.permits.len())) {
+        if self.limits.headroom.is_some_and(|headroom| !headroom.admits(self.limits.admission.connections())) {
             return Err(self.refuse(ConnectionRefusal::Memory, address));
         }
         let permit = self.limits.admission.connection(address).map_err(|refusal| match refusal {
@@ -131,6 +131,7 @@ impl Behaviour {
         if self.services.connections_of(&connection.peer).len() >= self.limits.per_peer {
             return Err(self.refuse(ConnectionRefusal::PeerFull, None));
         }
+        *connection.permit.lock() = self.permits.remove(&connection.id);
         let connection = Arc::new(connection);
         self.connections.insert(connection.id, connection.clone());
         Ok(Handler::new(connection, self.protocols.clone(), self.services.clone()))
@@ -140,7 +141,7 @@ impl Behaviour {
         self.permits.remove(&id);
         self.handshakes.remove(&id);
         self.dials.remove(id);
-        self.connections.remove(&id);
+        drop(self.connections.remove(&id).and_then(|connection| connection.permit.lock().take()));
     }
 }
 

@@ -1,8 +1,8 @@
 //! A connection with a peer, as the services of the protocols see it.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 use std::time::Duration;
 use std::{fmt, io};
@@ -15,13 +15,17 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::ip::ip_of;
+use waystation_config::Service;
 use waystation_domain::address::AddressKey;
 use waystation_domain::clock::Millis;
 use waystation_platform::time;
+use waystation_security::admission::Permit;
 use waystation_security::blocklist::Blocklist;
+use waystation_security::limiter::DigestKey;
 
 use super::record_format::{IDENTIFY, RecordFormat, RecordFormatProbe};
 use super::request_kind::RequestKind;
+use super::standing::{Admitted, NotAdmitted, Standing};
 
 /// A peer that has been silent for this long is gone. At least two pings in a row have then timed out, so a peer on a
 /// slow line may lose one.
@@ -58,10 +62,14 @@ pub struct Connection {
     pub id: ConnectionId,
     /// The peer's address as seen from here.
     pub remote: Multiaddr,
-    /// The address for limits by address. `None` on connections over circuits.
+    /// Its IP address; limits use [`Connection::limit_key`]. `None` on connections over circuits.
     pub address: Option<AddressKey>,
     /// Whether it runs over a circuit, of this relay or another.
     pub relayed: bool,
+    /// Counts it for the node, and for its address until the peer is admitted.
+    pub(crate) permit: Mutex<Option<Permit>>,
+    /// The peer's admission, once something has needed that.
+    pub(crate) standing: OnceLock<Arc<Standing>>,
     /// Whether this relay opened it.
     is_outbound: bool,
     /// Finds out in which format the peer signs peer records.
@@ -107,6 +115,39 @@ impl Connection {
             && (blocks.has_user(&self.peer.to_base58()) || ip_of(&self.remote).is_some_and(|ip| blocks.has_address(ip)))
     }
 
+    /// The peer's admission to `service`, as far as it has been looked up.
+    ///
+    /// # Errors
+    /// [`NotAdmitted`].
+    pub fn admission(&self, service: Service) -> Result<Admitted, NotAdmitted> {
+        self.standing.get().ok_or(NotAdmitted::Missing)?.check(service)
+    }
+
+    /// The user for whom the peer is admitted, if libp2p requires that.
+    pub(crate) fn subject(&self) -> Option<DigestKey> {
+        let standing = self.standing.get().filter(|standing| standing.is_required)?;
+        Some(standing.check(Service::P2p).ok()?.subject)
+    }
+
+    /// Whether libp2p requires an admission that the peer does not have.
+    #[must_use]
+    pub fn is_stranger(&self) -> bool {
+        self.standing.get().is_some_and(|standing| standing.is_required && standing.check(Service::P2p).is_err())
+    }
+
+    /// The key by which its limits count: the subject of an admitted peer, or else its address.
+    #[must_use]
+    pub fn limit_key(&self) -> Option<AddressKey> {
+        self.subject().map(|subject| AddressKey::of_subject(subject.0)).or(self.address)
+    }
+
+    /// Has the peer's admission checked again.
+    pub(crate) fn review_admission(&self) {
+        if let Some(standing) = self.standing.get() {
+            standing.changed.notify_one();
+        }
+    }
+
     /// A connection that the peer opened.
     pub(crate) fn inbound(peer: PeerId, id: ConnectionId, remote: &Multiaddr) -> Self {
         let now = time::monotonic().0;
@@ -117,6 +158,8 @@ impl Connection {
             remote: remote.clone(),
             address: if relayed { None } else { ip_of(remote).map(AddressKey::from) },
             relayed,
+            permit: Mutex::default(),
+            standing: OnceLock::new(),
             is_outbound: false,
             record_format_probe: RecordFormatProbe::default(),
             registering: tokio::sync::Mutex::default(),
@@ -267,6 +310,7 @@ impl Connection {
         };
         // Dropped outside the lock, because each drop wakes a caller.
         drop(streams);
+        self.review_admission();
         futures
     }
 }

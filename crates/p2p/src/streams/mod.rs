@@ -12,9 +12,12 @@ mod handler;
 mod pings;
 mod record_format;
 mod request_kind;
+mod standing;
 
 pub use behaviour::{Behaviour, ConnectionLimits};
 pub use connection::{Connection, ConnectionFuture, KeepAlive, OpenError, RequestPermit, SILENCE_TIMEOUT};
 pub use handler::Services;
 pub use record_format::RecordFormat;
 pub use request_kind::RequestKind;
+pub(crate) use standing::Standing;
+pub use standing::{Admitted, NotAdmitted};

@@ -21,11 +21,15 @@ pub enum RequestKind {
     AutoNat,
     /// Mailbox streams.
     Mailbox,
+    /// Requests that wait for the peer's admission.
+    Admission,
+    /// The relay's own gossipsub stream, while it waits for the peer's admission.
+    Greeting,
 }
 
 impl RequestKind {
     /// Number of kinds.
-    pub const COUNT: usize = 9;
+    pub const COUNT: usize = 11;
 
     /// Maximum number of concurrent requests on one connection.
     #[must_use]
@@ -34,9 +38,10 @@ impl RequestKind {
             Self::Circuit => 64,
             // Stock clients open no more than 100 streams for requests, and those that wait leave room for them.
             Self::Rendezvous => 256,
-            Self::RendezvousWaiting => 128,
-            // One, and the next one if the peer opens it before the relay has seen the end of the first.
-            Self::Gossip => 2,
+            Self::RendezvousWaiting | Self::Admission => 128,
+            Self::Greeting => 1,
+            // Most peers keep one, but the floodsub of rust-libp2p opens one for each subscription, eight at a time.
+            Self::Gossip => 16,
             Self::Gif | Self::Mailbox => 16,
             Self::Directory => 32,
             Self::TurnCredentials => 8,

@@ -33,10 +33,13 @@ async fn expired() -> Guarded {
         messages: Arc::new(KeyedLimiter::per_minute(config.subject_message_rate, 10)),
         connections: Quota::default(),
         max_connections: 1.into(),
+        peers: None,
         edge: crate::tests::quick_edge(),
     });
     let address = IpAddr::from(Ipv4Addr::LOCALHOST).into();
-    let Ok(grant) = auth.admit_socket(Some(token(in_hours(1))), address).await else { panic!("not admitted") };
+    let Ok(grant) = auth.admit_socket(Some(token(in_hours(1))), Vec::new(), address).await else {
+        panic!("not admitted")
+    };
     let mut guarded = Guarded { inner: Box::new(Closing), grant: Arc::new(grant), outbox: Outbox::new(1024) };
     assert!(!is_closed_by_a_tick(&mut guarded));
     guarded.grant.expires.store(time::now().0, Ordering::Relaxed);
