@@ -90,7 +90,7 @@ impl Server {
             return Err(TurnRefusal::Draining.into());
         }
         let config = self.shared.quota.config.load();
-        let limit = if credentials.is_fixed { config.fixed_user_allocations } else { config.user_allocations };
+        let limit = credentials.max_allocations(&config);
         // Other nodes are not asked about a user without a limit.
         let Some(counted) = (limit == usize::MAX).then_some(0).or_else(|| self.counted(user)) else {
             let is_waiting = self.count(client, user, message.as_bytes(), now);

@@ -1,11 +1,13 @@
 //! Credentials. Time-limited ones ("A REST API For Access To TURN Services") need no list of users: the user name is
 //! `expiry:user`, or the expiry alone, and the password is an HMAC over it. Fixed users come from a file.
 
+use multiaddr::PeerId;
 use stun_types::message::Message;
 
-use waystation_config::{Secret, TurnPassword};
+use waystation_config::{Secret, TurnPassword, TurnServerConfig};
 use waystation_domain::address::AddressKey;
 use waystation_domain::clock::Millis;
+use waystation_security::limiter::DigestKey;
 use waystation_security::turn_password::turn_password;
 
 use super::integrity::Key;
@@ -15,6 +17,9 @@ use super::shared::Shared;
 
 /// Longest user name, in bytes (RFC 8489, section 14.3).
 const MAX_USERNAME_BYTES: usize = 508;
+
+/// The default of `RELAY_TURN_USER_MAX_ALLOCATIONS`.
+const DEFAULT_USER_ALLOCATIONS: usize = 64;
 
 /// Credentials with which a client has signed a request.
 pub struct Credentials {
@@ -64,6 +69,17 @@ impl Credentials {
             None if settings.secret.file().is_some() => TurnRefusal::SecretOfFile,
             None => TurnRefusal::Secret,
         })
+    }
+
+    /// The user's quota. Its default is only for the names that the relay issues, peer ids and digests of subjects,
+    /// because a media server may give everybody the same name.
+    pub fn max_allocations(&self, config: &TurnServerConfig) -> usize {
+        let user = Username::parse(&self.username).map_or("", |name| name.user);
+        let is_digest = user.len() == 2 * size_of::<DigestKey>() && user.bytes().all(|byte| byte.is_ascii_hexdigit());
+        // A program that embeds the relay may have changed only this field.
+        let is_chosen = config.user_allocations != DEFAULT_USER_ALLOCATIONS;
+        let applies = !self.is_fixed && (is_chosen || is_digest || user.parse::<PeerId>().is_ok());
+        if applies { config.user_allocations } else { config.fixed_user_allocations }
     }
 
     /// The digest by which all nodes count the user; `None`: the credentials have expired.

@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use libp2p::multiaddr::Protocol;
 use serde_json::Value;
 use tokio::net::UdpSocket;
+use waystation::security::turn_password::turn_password;
 
 use crate::support::admin::printed;
 use crate::support::dusk::TURN_CREDENTIALS;
@@ -56,17 +57,17 @@ async fn behind_nat_a_media_server_on_the_machine_is_reached_by_the_public_addre
     assert_eq!(client.receive().await, (outside, b"back".to_vec()));
 }
 
-/// The number of allocations that 70 clients of one user get, with a fixed user or with credentials of the secret.
-async fn allocations_of_a_crowd(is_fixed: bool, limits: &[(&str, &str)]) -> usize {
+/// The number of allocations that 70 clients of one user get, as the fixed user `all` or with credentials of the secret.
+async fn allocations_of_a_crowd(user: &str, limits: &[(&str, &str)]) -> usize {
     let (ports, file) = (TurnPorts::new(), tempfile::NamedTempFile::new().unwrap());
     std::fs::write(&file, "user=all:rabbit\n").unwrap();
     let users = [TURN_SECRET, ("RELAY_TURN_USERS_FILE", file.path().to_str().unwrap())];
     let _node = TestNode::start(&ports.with(&[&users, limits].concat())).await;
-    let mut served = Vec::new();
+    let (mut served, name) = (Vec::new(), format!("{}:{user}", u32::MAX));
     for _ in 0..70 {
-        let mut client = match is_fixed {
-            true => TurnClient::with(ports.clients, "all", "rabbit").await,
-            false => TurnClient::new(ports.clients).await,
+        let mut client = match user {
+            "all" => TurnClient::with(ports.clients, "all", "rabbit").await,
+            _ => TurnClient::with(ports.clients, &name, &turn_password(TURN_SECRET.1.as_bytes(), &name)).await,
         };
         match client.allocate().await {
             Ok(_) => served.push(client),
@@ -77,10 +78,14 @@ async fn allocations_of_a_crowd(is_fixed: bool, limits: &[(&str, &str)]) -> usiz
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_fixed_user_has_a_quota_only_if_one_is_set() {
-    assert_eq!(allocations_of_a_crowd(true, &[]).await, 70);
-    assert_eq!(allocations_of_a_crowd(true, &[("RELAY_TURN_USER_MAX_ALLOCATIONS", "64")]).await, 64);
-    assert_eq!(allocations_of_a_crowd(false, &[]).await, 64);
+async fn a_name_that_the_relay_has_not_issued_has_a_quota_only_if_one_is_set() {
+    for shared in ["all", "galene", ""] {
+        assert_eq!(allocations_of_a_crowd(shared, &[]).await, 70);
+        assert_eq!(allocations_of_a_crowd(shared, &[("RELAY_TURN_USER_MAX_ALLOCATIONS", "64")]).await, 64);
+    }
+    for issued in [libp2p::PeerId::random().to_base58(), "ab".repeat(16)] {
+        assert_eq!(allocations_of_a_crowd(&issued, &[]).await, 64);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -92,7 +97,7 @@ async fn a_limit_of_zero_refuses_nobody() {
         "RELAY_TURN_ADDRESS_RATE_LIMIT",
         "RELAY_TURN_USER_RATE",
     ];
-    assert_eq!(allocations_of_a_crowd(false, &limits.map(|name| (name, "0"))).await, 70);
+    assert_eq!(allocations_of_a_crowd(&"ab".repeat(16), &limits.map(|name| (name, "0"))).await, 70);
 }
 
 #[tokio::test(flavor = "multi_thread")]

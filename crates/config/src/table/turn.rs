@@ -38,7 +38,7 @@ settings! {
         allocations: usize = allocations(values)?,
         /// Most allocations in the cluster of one user with credentials of a secret; `usize::MAX`: any number.
         user_allocations: usize = quota(values, &TURN_USER_MAX_ALLOCATIONS)?,
-        /// The same for one fixed user.
+        /// The same for one fixed user. It also replaces the default above for names that the relay does not issue.
         fixed_user_allocations: usize = fixed_user_quota(values)?,
         /// Most allocations from one address at this node, and as many connections; `usize::MAX`: any number.
         address_allocations: usize = quota(values, &TURN_ADDRESS_MAX_ALLOCATIONS)?,
@@ -180,8 +180,8 @@ settings! {
     TURN_USER_MAX_ALLOCATIONS = Setting::new(
         "RELAY_TURN_USER_MAX_ALLOCATIONS",
         count(0, 100_000),
-        "Maximum TURN allocations per user across the cluster, or 0 for no limit. Users from RELAY_TURN_USERS_FILE are \
-         limited only if you set this explicitly",
+        "Maximum TURN allocations per user across the cluster, or 0 for no limit. The default applies only to names \
+         that the relay issues",
     )
     .or("64")
     .aliases(&[Alias::whole("DUSK_TURN_MAX_PER_USER")]);
