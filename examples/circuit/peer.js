@@ -39,6 +39,9 @@ if (target) {
     if (greeting) stream.send(Buffer.from(`${Buffer.from(greeting.subarray())} to you too, ${connection.remotePeer}`))
     await stream.close()
   })
+  peer.addEventListener('peer:disconnect', ({ detail: id }) => {
+    if (relay.includes(id.toString())) console.warn(`Lost the relay ${id}`)
+  })
   // js-libp2p gives up on a relay that is down, so dial it again. While it is connected, this does nothing.
   const connect = () => Promise.allSettled(relay.split(',').map((address) => peer.dial(multiaddr(address))))
   setInterval(connect, 2000)

@@ -5,6 +5,7 @@ import * as dial from './checks/dial.js'
 import { peerMovesWhenItsNodeDrains } from './checks/drain.js'
 import { peersWithOtherKeysAreReached } from './checks/keys.js'
 import * as oneId from './checks/one-id.js'
+import { peerWithoutPingServiceReserves, peerWithoutPingServiceStays } from './checks/pings.js'
 import { identifyAndPing } from './checks/protocols.js'
 import { peerWithoutReservationIsNotReached } from './checks/refusals.js'
 import { registeredPeerIsFoundAtOtherNode } from './checks/rendezvous.js'
@@ -13,6 +14,7 @@ import { peersMeetThroughTlsPorts } from './checks/tls-port.js'
 
 export const checks = [
   ['identify lists the protocols of a relay, and it answers pings', identifyAndPing],
+  ['a peer without the ping service reserves', peerWithoutPingServiceReserves],
   ['a reservation has the addresses of both nodes and a valid voucher', reservationHasAddressesAndVoucher],
   ['a peer that listens at node 1 is reached through both', peerListensAtOneNode],
   ['8 MiB each way through node 1', dial.throughItsOwnNode],
@@ -23,6 +25,7 @@ export const checks = [
   ['peers with RSA and secp256k1 keys reserve, and are reached', peersWithOtherKeysAreReached],
   ['a peer without a reservation is not reached: NO_RESERVATION, promptly', peerWithoutReservationIsNotReached],
   ['a peer that registers at node 1 is discovered at node 2, and reached', registeredPeerIsFoundAtOtherNode],
+  ['the peer without the ping service gets its pings back, on its first connection', peerWithoutPingServiceStays],
   ['a peer whose node drains moves to node 2, and is reached', peerMovesWhenItsNodeDrains]
 ]
 

@@ -15,9 +15,10 @@ import { createLibp2p } from 'libp2p'
 const started = new Set()
 
 // Starts a peer that listens at `listen`, and offers `security` in this order. `userAgent` is its name in identify. The peer
-// has its private key as `key`, which is a new one unless it is given.
+// has its private key as `key`, which is a new one unless it is given. `services` replace the ping service.
 export async function startPeer (options = {}) {
   const { listen = [], security = [noise(), tls()], userAgent, keyType = 'Ed25519' } = options
+  const { services = { ping: ping() }, peerDiscovery = [] } = options
   const key = options.key ?? await generateKeyPair(keyType)
   const peer = await createLibp2p({
     privateKey: key,
@@ -28,9 +29,8 @@ export async function startPeer (options = {}) {
     streamMuxers: [yamux()],
     // By default a peer refuses more than five connections a second from one address, and here all come from one.
     connectionManager: { inboundConnectionThreshold: Infinity },
-    // By default it also ends a connection if a ping takes five seconds, as it may on a busy machine.
-    connectionMonitor: { enabled: false },
-    services: { identify: identify(), ping: ping() }
+    peerDiscovery,
+    services: { identify: identify(), ...services }
   })
   started.add(peer)
   peer.addEventListener('stop', () => started.delete(peer))

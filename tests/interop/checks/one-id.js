@@ -3,6 +3,7 @@
 import assert from 'node:assert/strict'
 import { Kubo } from '../kubo.js'
 import { isReachedThrough, startPeer, through } from '../peer.js'
+import { ping } from '../ping.js'
 import { answerTransfers, transfer } from '../transfer.js'
 import { inTime, until, within } from '../until.js'
 
@@ -23,10 +24,10 @@ async function listener (address) {
 // Has `count` new js-libp2p peers, which the balancer deals out to the nodes, dial each of the targets.
 async function reachFromJs (address, targets, count) {
   for (let started = 0; started < count; started++) {
-    const source = await startPeer()
+    const source = await startPeer({ services: {} })
     for (const target of targets) {
       const connection = await source.dial(through(address, target), { signal: inTime() })
-      await source.services.ping.ping(connection.remotePeer, { signal: inTime() })
+      await ping(connection)
       await connection.close()
     }
     await source.stop()
