@@ -17,11 +17,12 @@ command -v python3 >/dev/null || fail "python3 is missing; install it with: sudo
 command -v npm >/dev/null || fail "npm is missing; install Node.js 20.19 or newer, then repeat"
 binary=$(scripts/tools/binary.sh "$CARGO_TARGET_DIR")
 
-make -s library {examples,tests/client}/node_modules/.package-lock.json
+make -s library {examples,tests/client,tests/interop}/node_modules/.package-lock.json
 if [ $# = 0 ]; then
     scripts/lint.sh typescript
     BINARY=$(realpath "$binary") npm --prefix clients/js test
-    BINARY=$(realpath "$binary") node --test-reporter=spec clients/js/test/examples/failures.js
+    BINARY=$(realpath "$binary") node --test-reporter=spec --test --test-concurrency=2 --test-timeout=180000 \
+        clients/js/test/{examples/failures,libp2p/transport}.js
 fi
 
 command -v chromium >/dev/null || deploy/debian/require.sh chromium

@@ -2,6 +2,7 @@
 
 import { isBytes } from "@noble/ciphers/utils.js";
 import { WaystationError } from "./errors.js";
+import type { Transport } from "./types.js";
 
 export const SECRET_PREFIX = "waystation-secret-";
 
@@ -14,9 +15,22 @@ export function parseKey(input: unknown, name: string): string {
   if (typeof input !== "string") throw invalid(`${name} must be a string of 64 hex digits, but is ${typeof input}`);
   const digits = input.replace(/\s/g, "").toLowerCase();
   if (digits.includes(SECRET_PREFIX)) throw invalid(`${name} is a secret, which must not be given to anybody`);
+  if (digits.startsWith("12d3koo")) throw invalid(`${name} is a peer id; convert it with mailboxOf`);
   if (digits.length !== 64) throw invalid(`${name} must have 64 hex digits, but has ${digits.length} characters`);
   if (/[^0-9a-f]/.test(digits)) throw invalid(`${name} has characters that are not hex digits`);
   return digits;
+}
+
+export function isMultiaddr(address: string): boolean {
+  return /^\/\w/.test(address);
+}
+
+/** Returns a multiaddr or a WebSocket URL. */
+export function parseAddress(input: unknown, transport?: Transport): string {
+  const text = String(input).trim();
+  if (!isMultiaddr(text) || text.includes("?")) return parseUrl(text);
+  if (typeof transport?.parse === "function") return transport.parse(text);
+  throw invalid(`"${text}" must begin with ws:// or wss://, unless the option transport is a libp2pTransport`);
 }
 
 /** Returns a WebSocket URL. A missing scheme is an error, because a guess could go without TLS. */

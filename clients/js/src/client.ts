@@ -2,7 +2,7 @@
 
 import { Tokens } from "./admission/tokens.js";
 import { Turn } from "./admission/turn.js";
-import { invalid, parsePositive, parseUrl } from "./arguments.js";
+import { invalid, isMultiaddr, parseAddress, parsePositive } from "./arguments.js";
 import { Attachments } from "./attachments/attachments.js";
 import { Channel } from "./attachments/channel.js";
 import { attachmentIdOf } from "./attachments/format.js";
@@ -78,7 +78,7 @@ export class Client {
   /** @internal */
   constructor(options: Options, { restoresOutbox } = { restoresOutbox: true }) {
     const identity = parseIdentity(options.identity);
-    const urls = [options.urls ?? []].flat().map(parseUrl);
+    const urls = [options.urls ?? []].flat().map((url) => parseAddress(url, options.transport));
     if (urls.length === 0) throw invalid("urls must list at least one node");
     for (const name of ["onReceipt", "onAttachment"] as const) {
       if (options[name] && !options.onMessage) throw invalid(`${name} needs onMessage, or nothing is fetched`);
@@ -90,11 +90,11 @@ export class Client {
     const records = new Records(options.store, identity, this.#report);
     const clock = new RelayClock();
     const tokens = new Tokens(options.token, clock, timeoutMs, this.#closed.signal);
-    const [sockets, nodes] = [loadSockets(options.WebSocket), new Set(urls).size];
+    const [sockets, nodes] = [loadSockets(urls, options), new Set(urls).size];
     const dialAgain = (events: DialerEvents): Dialer => {
       const dialer = new Dialer(this.#urlsFromCurrent(), identity, tokens, clock, timeoutMs, events);
       // Without sockets the whole client gives up.
-      sockets.then((openSocket) => dialer.start(openSocket), () => {});
+      sockets.then((loaded) => dialer.start(loaded), () => {});
       return dialer;
     };
     const channel = new Channel(nodes, dialAgain, this.#report);
@@ -134,7 +134,7 @@ export class Client {
     });
     this.#setState({ status: "connecting", url: this.#dialer.url });
     Promise.all([sockets, restoresOutbox && this.#restoreSends(), this.#inbox?.restore()])
-      .then(([openSocket]) => this.#dialer.start(openSocket))
+      .then(([loaded]) => this.#dialer.start(loaded))
       .catch((cause: unknown) => this.#giveUp(asError(cause, "platform")));
   }
 
@@ -242,7 +242,9 @@ export class Client {
   /** Resolves with a configuration for `RTCPeerConnection`. It expires, so ask again for each call. */
   async turnCredentials(): Promise<TurnCredentials> {
     this.#checkOpen();
-    return this.#turn.credentials(this.#urlsFromCurrent());
+    const urls = this.#urlsFromCurrent().filter((url) => !isMultiaddr(url));
+    if (urls.length === 0) throw invalid("TURN credentials are fetched by HTTP, so add a node's URL to urls");
+    return this.#turn.credentials(urls);
   }
 
   /**

@@ -2,9 +2,10 @@
 
 import type { Reason, WaystationError } from "./errors.js";
 import type { Identity } from "./identity.js";
+import type { Socket } from "./relay/socket.js";
 
 export interface Options {
-  /** Nodes of one relay, which are tried in this order. */
+  /** Nodes of one relay, which are tried in this order. Multiaddrs need `transport`. */
   urls: string | readonly string[];
   identity: Identity;
   /** Is needed where the relay admits only its own users. A function is called again before its token expires. */
@@ -45,6 +46,18 @@ export interface Options {
   suppressPresence?: boolean;
   /** Replaces the platform's WebSocket. The token then travels in the URL. */
   WebSocket?: SocketClass;
+  /** Reaches the multiaddrs among `urls`. */
+  transport?: Transport;
+}
+
+/** The result of `libp2pTransport`, from `waystation-client/libp2p`. */
+export interface Transport {
+  /** The mailbox of the peer's own key, which the connection proves. */
+  readonly provenId: string | undefined;
+  /** @internal Returns the address in its usual form, or throws. */
+  parse(address: string): string;
+  /** @internal */
+  open(address: string, token?: string): Socket;
 }
 
 /**

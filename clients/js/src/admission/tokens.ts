@@ -50,6 +50,8 @@ export class Tokens {
 
   /** Returns whether only another token would help, and there is no function to ask for one. */
   isPermanent(error: WaystationError): boolean {
+    // Without a token, it is a libp2p peer's admission that has expired, and the application may have renewed it.
+    if (!this.source && error.reason === "token_expired") return false;
     return !this.isRenewable && concernsToken(error) && !TEMPORARY.includes(error.reason);
   }
 

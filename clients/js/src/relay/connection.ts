@@ -1,4 +1,4 @@
-/** One WebSocket to one node: its handshake, the answers to its requests, and its heartbeat. */
+/** One WebSocket or libp2p stream to one node: its handshake, the answers to its requests, and its heartbeat. */
 
 import { redact } from "../admission/jwt.js";
 import { relayError, WaystationError } from "../errors.js";
@@ -7,13 +7,13 @@ import type { CaughtUp } from "../types.js";
 import type { Parts } from "./parts.js";
 import { encodeRequest, parseIncoming } from "./protocol.js";
 import type { Answer, Delivery, Incoming, Limits, Offer } from "./protocol.js";
-import { destroySocket } from "./socket.js";
+import { destroySocket, type Socket } from "./socket.js";
 import type { Watchdog } from "./watchdog.js";
 
 const SERVICE_RESTART = 1012;
 const UNAUTHORIZED = 4401;
 /** These refusals of admission share their close codes with other causes. */
-const NOT_ADMITTED_NOW = ["keys_unavailable", "subject_rate", "subject_connections"];
+const NOT_ADMITTED_NOW = ["keys_unavailable", "admission_unavailable", "subject_rate", "subject_connections"];
 const HEARTBEAT_MS = 10_000;
 /** So many bytes cross even a slow link well within the timeout. */
 export const NEGLIGIBLE_BYTES = 16 * 1024;
@@ -41,7 +41,7 @@ export class Connection {
   offer: Offer = {};
   /** Whether a part of a file has passed, in either direction. */
   hasProgressed = false;
-  readonly #socket: WebSocket;
+  readonly #socket: Socket;
   readonly #requests: Request[] = [];
   #phase: "handshake" | "backlog" | "live" | "ended" = "handshake";
   #timer: Timer;
@@ -52,7 +52,7 @@ export class Connection {
 
   constructor(
     readonly url: string,
-    socket: WebSocket,
+    socket: Socket,
     private readonly handshake: (challenge?: string) => object,
     private readonly watchdog: Watchdog,
     private readonly parts: Parts,
@@ -64,14 +64,10 @@ export class Connection {
     this.#socket.onmessage = ({ data }) => this.#receive(data);
     this.#socket.onerror = (event) => {
       // Browsers keep the cause from the page.
-      const cause = redact((event as ErrorEvent).message) || "the connection failed";
+      const cause = redact(event.message) || "the connection failed";
       this.end(new WaystationError("disconnected", `${url}: ${cause}`));
     };
-    this.#socket.onclose = ({ code, reason }) => {
-      if (code === UNAUTHORIZED || NOT_ADMITTED_NOW.includes(reason)) return this.end(relayError(reason));
-      const detail = `${url} closed with ${code} ${redact(reason)}`.trim();
-      this.end(new WaystationError(code === SERVICE_RESTART ? "draining" : "disconnected", detail));
-    };
+    this.#socket.onclose = ({ code, reason }) => this.#closed(code, reason);
     this.#timer = setTimeout(() => this.end(new WaystationError("unresponsive", url)), watchdog.baseMs);
   }
 
@@ -108,9 +104,15 @@ export class Connection {
     if (this.#phase === "ended") return;
     this.#phase = "ended";
     clearTimeout(this.#timer);
-    destroySocket(this.#socket);
+    destroySocket(this.#socket, error.reason);
     for (const request of this.#requests.splice(0)) request.resolve(request.answers);
     this.events.ended(error, serverTimeMs);
+  }
+
+  #closed(code: number, reason: string): void {
+    if (code === UNAUTHORIZED || NOT_ADMITTED_NOW.includes(reason)) return this.end(relayError(reason));
+    const detail = `${this.url} closed with ${code} ${redact(reason)}`.trim();
+    this.end(new WaystationError(code === SERVICE_RESTART ? "draining" : "disconnected", detail));
   }
 
   /** Each step of the handshake has its own timeout, because an overloaded node delays each. */
@@ -157,7 +159,9 @@ export class Connection {
     } catch (cause) {
       return this.end(new WaystationError("protocol_error", this.url, cause));
     }
-    if (this.#phase === "handshake") {
+    if (frame.type === "close") {
+      this.#closed(frame.code, frame.reason);
+    } else if (this.#phase === "handshake") {
       this.#finishHandshake(frame);
     } else if (frame.type === "delivery") {
       this.events.delivered(frame);

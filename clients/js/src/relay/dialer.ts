@@ -8,10 +8,10 @@ import type { Identity } from "../identity.js";
 import { backoff, type Timer } from "../time.js";
 import type { RelayClock } from "./clock.js";
 import { Connection, type ConnectionEvents } from "./connection.js";
-import { firstHandshake, type Preferences, response } from "./handshake.js";
+import { firstHandshake, type Preferences, response, unsigned } from "./handshake.js";
 import { Parts } from "./parts.js";
 import { RetryTimes } from "./retry-times.js";
-import type { OpenSocket } from "./socket.js";
+import type { Sockets } from "./socket.js";
 import { Watchdog } from "./watchdog.js";
 
 const LONGEST_BACKOFF_MS = 15_000;
@@ -38,7 +38,7 @@ export class Dialer {
   readonly #watchdogs = new Map<string, Watchdog>();
   readonly #parts = new Parts();
   readonly #retryTimes = new RetryTimes();
-  #openSocket!: OpenSocket;
+  #sockets!: Sockets;
   #connection?: Connection;
   #renewal?: Renewal;
   #connectedAt = Infinity;
@@ -62,9 +62,9 @@ export class Dialer {
     return this.urls[this.#turn % this.urls.length]!;
   }
 
-  start(openSocket: OpenSocket): void {
+  start(sockets: Sockets): void {
     if (this.#isStopped) return;
-    this.#openSocket = openSocket;
+    this.#sockets = sockets;
     globalThis.addEventListener?.("online", this.#skipBackoff);
     this.#dial();
   }
@@ -92,13 +92,15 @@ export class Dialer {
   #open(token: Token | undefined): void {
     if (this.#isStopped) return;
     const prove = (challenge?: string): object => {
-      if (!challenge) return firstHandshake(this.identity, this.clock.now(), this.events.preferences());
-      return { ...response(this.identity, challenge, this.events.preferences()), ...this.#parts.resume() };
+      const preferences = this.events.preferences();
+      if (challenge) return { ...response(this.identity, challenge, preferences), ...this.#parts.resume() };
+      if (!this.#sockets.areProven(this.url)) return firstHandshake(this.identity, this.clock.now(), preferences);
+      return { ...unsigned(this.identity, preferences), ...this.#parts.resume() };
     };
     const watchdog = this.#watchdogs.get(this.url) ?? new Watchdog(this.answerTimeoutMs);
     this.#watchdogs.set(this.url, watchdog);
     try {
-      const socket = this.#openSocket(this.url, token?.text, (status, retryAfter) => {
+      const socket = this.#sockets.open(this.url, token?.text, (status, retryAfter) => {
         this.#retryTimes.note(this.url, retryAfter);
         const detail = `${this.url}: Unexpected server response: ${status}`;
         this.#connection?.end(new WaystationError("disconnected", detail));

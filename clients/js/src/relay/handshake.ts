@@ -33,7 +33,11 @@ export function response(identity: Identity, challenge: string, preferences: Pre
   return handshake(identity, signed, preferences);
 }
 
+/** Suffices where libp2p has proven the key. No challenge follows it. */
+export function unsigned(identity: Identity, preferences: Preferences): object {
+  return { type: "Handshake", features: FEATURES, client_id: identity.id, ...preferences };
+}
+
 function handshake(identity: Identity, signed: Uint8Array, preferences: Preferences): object {
-  const signature = bytesToHex(identity.sign(signed));
-  return { type: "Handshake", features: FEATURES, client_id: identity.id, signature, ...preferences };
+  return { ...unsigned(identity, preferences), signature: bytesToHex(identity.sign(signed)) };
 }

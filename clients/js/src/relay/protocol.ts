@@ -75,6 +75,7 @@ export type Incoming =
   | { type: "handshake"; hasFeatures: boolean; limits: Limits; offer: Offer }
   | { type: "challenge"; challenge: string }
   | { type: "caughtUp"; complete: boolean; reason: string }
+  | { type: "close"; code: number; reason: string }
   | { type: "other" };
 
 export function isTemporary({ reason, retryAfterMs }: Refusal): boolean {
@@ -119,6 +120,8 @@ export function parseIncoming(frame: Uint8Array): Incoming {
       return { type: "success", id, senders: Array.isArray(payload.senders) ? payload.senders.map(parseRefused) : [] };
     case "CaughtUp":
       return { type: "caughtUp", complete: payload.complete === true, reason: text(payload.reason) };
+    case "Close":
+      return { type: "close", code: count(payload.code) ?? 0, reason: text(payload.reason) };
     default:
       return { type: "other" };
   }

@@ -1,14 +1,45 @@
 /** The WebSocket of the platform. Node uses the package `ws`: version 20 has no other, and later ones cannot be cut. */
 
-import { WaystationError } from "../errors.js";
-import type { SocketClass } from "../types.js";
+import { isMultiaddr } from "../arguments.js";
+import { type Reason, WaystationError } from "../errors.js";
+import type { Options, SocketClass } from "../types.js";
+
+/** The part of a WebSocket that the library uses, and that a transport therefore imitates. */
+export interface Socket {
+  readonly OPEN: number;
+  readonly readyState: number;
+  binaryType?: string;
+  onopen?: () => void;
+  onmessage?: (event: { data: unknown }) => void;
+  onerror?: (event: { message?: string }) => void;
+  onclose?: (event: { code: number; reason: string }) => void;
+  send(message: string | Uint8Array): void;
+  close(code: number): void;
+  /** A transport chooses its next connection by the reason, which `ws` ignores. */
+  terminate?(reason: Reason): void;
+}
 
 /** Must end the socket. Only `ws` calls it, because the standard class hides the response to a refused upgrade. */
 type OnRefused = (status?: number, retryAfter?: string) => void;
-export type OpenSocket = (url: string, token?: string, onRefused?: OnRefused) => WebSocket;
+type OpenSocket = (url: string, token?: string, onRefused?: OnRefused) => Socket;
+
+export interface Sockets {
+  open: OpenSocket;
+  /** Returns whether a connection to this node proves the identity by itself. */
+  areProven(url: string): boolean;
+}
+
+/** A client that has only multiaddrs needs no WebSocket. */
+export async function loadSockets(urls: string[], { identity, transport, WebSocket }: Options): Promise<Sockets> {
+  const openUrl = urls.every(isMultiaddr) ? undefined : await loadWebSockets(WebSocket);
+  return {
+    open: (url, token, onRefused) => (isMultiaddr(url) ? transport!.open(url, token) : openUrl!(url, token, onRefused)),
+    areProven: (url) => isMultiaddr(url) && transport?.provenId === identity.id,
+  };
+}
 
 /** Imports `ws` only under Node, so that a page needs neither the package nor a bundler. Rejects with `platform`. */
-export async function loadSockets(given?: SocketClass): Promise<OpenSocket> {
+async function loadWebSockets(given?: SocketClass): Promise<OpenSocket> {
   const Socket: SocketClass | undefined = given ?? globalThis.WebSocket;
   if (!given && globalThis.process?.versions?.node) {
     try {
@@ -21,7 +52,7 @@ export async function loadSockets(given?: SocketClass): Promise<OpenSocket> {
   if (!Socket) throw new WaystationError("platform", "there is no WebSocket; pass a class as the option WebSocket");
   // Proxies tend to log URLs, but the standard class cannot set a header (RFC 6750). A JWT needs no escaping.
   return (url, token) => {
-    return new Socket(token ? `${url}${url.includes("?") ? "&" : "?"}access_token=${token}` : url) as WebSocket;
+    return new Socket(token ? `${url}${url.includes("?") ? "&" : "?"}access_token=${token}` : url) as Socket;
   };
 }
 
@@ -38,7 +69,7 @@ async function loadWs(): Promise<OpenSocket> {
       if (onRefused && !globalThis.process.versions.bun) {
         socket.on("unexpected-response", (_, { statusCode, headers }) => onRefused(statusCode, headers["retry-after"]));
       }
-      return socket as unknown as WebSocket;
+      return socket as unknown as Socket;
     };
   } finally {
     for (const name of switches) delete env[name];
@@ -46,7 +77,7 @@ async function loadWs(): Promise<OpenSocket> {
 }
 
 /** Does not wait for the node's close frame, because a frozen node would then keep the process alive. */
-export function destroySocket(socket: WebSocket & { terminate?(): void }): void {
+export function destroySocket(socket: Socket, reason: Reason): void {
   socket.close(1000);
-  socket.terminate?.();
+  socket.terminate?.(reason);
 }

@@ -26,8 +26,8 @@ export async function startNode(t, settings = {}, binary = process.env.BINARY) {
   const kill = () => signal("SIGKILL") && exited;
   t.after(kill);
 
-  let log = "";
-  child.stdout.resume();
+  let [log, printed] = ["", ""];
+  child.stdout.on("data", (text) => (printed += text));
   child.stderr.on("data", (text) => (log += text));
   const [, port, tlsPort, gossip] = await until(() => {
     assert.equal(child.exitCode, null, log);
@@ -39,5 +39,7 @@ export async function startNode(t, settings = {}, binary = process.env.BINARY) {
     const response = await fetch(url, { method: "POST", body, headers });
     assert.equal(response.status, 201, await response.text());
   }
-  return { url: `ws://127.0.0.1:${port}`, port: Number(port), tlsPort: Number(tlsPort), gossip, signal, kill, post };
+  const multiaddr = () => until(() => /^relay address: (\S+)\n/m.exec(printed)?.[1]);
+  const url = `ws://127.0.0.1:${port}`;
+  return { url, port: Number(port), tlsPort: Number(tlsPort), gossip, multiaddr, signal, kill, post };
 }
