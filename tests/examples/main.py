@@ -48,7 +48,7 @@ def main() -> int:
             [(_, start)] = shell.untyped["Start two nodes"]
             shell.follow("Start two nodes")
             _use_nodes(report, shell, work)
-            with report.check("the libp2p peer is reached again after its node has restarted"):
+            with report.check("the libp2p peer stays connected until its node restarts, and is then reached again"):
                 _restart_first_node(shell, start)
         finally:
             logs = {log.name: log.read_text(errors="replace") for log in sorted(work.glob("tmp.*/*.log"))}
@@ -66,7 +66,8 @@ def main() -> int:
 
 def _use_nodes(report: Report, shell: Shell, work: Path) -> None:
     on_mailboxes = ("A mailbox", "A shared document", "A group with forward secrecy")
-    for heading in (*on_mailboxes, "A vault and its agent", "Two libp2p peers", "A call", "An admin call"):
+    on_peers = ("Two libp2p peers", "A message for an offline peer")
+    for heading in (*on_mailboxes, "A vault and its agent", *on_peers, "A call", "An admin call"):
         with report.check(f"the commands of '{heading}' print what is shown"):
             shell.follow(heading)
     with report.check("both mailbox clients have proven their keys, and show no forged message"):
@@ -90,7 +91,9 @@ def _use_nodes(report: Report, shell: Shell, work: Path) -> None:
 
 
 def _restart_first_node(shell: Shell, start: str) -> None:
+    assert "Lost the relay" not in shell.all_output(), "the peer has lost its connection to a running node"
     shell.type("kill %1; wait %1")
+    shell.expect("…Lost the relay …")
     shell.type(start[start.index("for n in 1 2") :].replace("for n in 1 2", "for n in 1"))
     shell.type('until node circuit/peer.js $(address 2) $(cat $tmp/peer.id) "Welcome back"; do sleep 1; done')
     shell.expect("Welcome back to you too, …")
