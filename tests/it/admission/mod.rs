@@ -4,10 +4,13 @@ mod algorithms; // signatures and keys of other libraries
 mod diagnosis; // the status, the log and `token check`
 mod keys; // secrets and JWK Sets that change
 mod limits; // rates and quotas of subjects
+mod peers; // libp2p
 mod posts; // retries and rates by HTTP
 mod providers; // discovery, several issuers, outages and proxies
 mod routes; // every way in, and TURN credentials
+mod services; // tokens for some services only
 mod tokens; // claims, expiry, renewal and secrecy
+mod upgrade; // admitted peers beside the last release
 
 use std::io::{Seek, Write};
 use std::net::SocketAddr;
