@@ -232,6 +232,12 @@ impl PubsubMessage {
             topic: Some(topic.to_owned()),
             signature: None,
         };
+        unsigned.signed(key)
+    }
+
+    /// The same message with a new signature.
+    pub fn signed(self, key: &Keypair) -> Self {
+        let unsigned = Self { signature: None, ..self };
         let signature = key.sign(&[b"libp2p-pubsub:", &unsigned.encode_to_vec()[..]].concat()).unwrap();
         Self { signature: Some(signature), ..unsigned }
     }
@@ -301,6 +307,15 @@ fn framed(content: &[u8]) -> Vec<u8> {
 
 /// An RPC that subscribes to a topic.
 pub fn subscribing(topic: &str) -> Vec<u8> {
-    let subscription = SubOpts { subscribe: Some(true), topic: Some(topic.to_owned()) };
+    subscription(topic, true)
+}
+
+/// An RPC that unsubscribes from a topic.
+pub fn unsubscribing(topic: &str) -> Vec<u8> {
+    subscription(topic, false)
+}
+
+fn subscription(topic: &str, subscribe: bool) -> Vec<u8> {
+    let subscription = SubOpts { subscribe: Some(subscribe), topic: Some(topic.to_owned()) };
     Rpc { subscriptions: vec![subscription], publish: Vec::new() }.encode_length_delimited_to_vec()
 }

@@ -36,7 +36,7 @@ pub const AGENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest public URL of a cluster, in bytes. Other clusters refuse links of a node that sends a longer one.
 pub const MAX_PUBLIC_URL_BYTES: usize = 256;
 
-/// Most pub/sub topics for libp2p peers: the subscriptions of a peer are kept as a mask of 32 bits.
+/// Most entries in the list of pub/sub topics for libp2p peers. Each message is compared with all of them.
 pub const MAX_TOPICS: usize = 32;
 
 /// Longest name of a pub/sub topic, in bytes.

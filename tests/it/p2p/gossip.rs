@@ -18,7 +18,7 @@ use crate::support::{TestNode, in_time, until};
 /// Size of a message whose RPC is nearly as large as rust-libp2p accepts.
 const LARGE: usize = 65_000;
 
-fn p2p(node: &TestNode) -> &P2pMetrics {
+pub(super) fn p2p(node: &TestNode) -> &P2pMetrics {
     &node.node().metrics.p2p
 }
 
@@ -27,12 +27,12 @@ fn dropped(node: &TestNode, reason: &'static str) -> u64 {
 }
 
 /// Waits until the peers of a node have `count` subscriptions.
-async fn subscriptions(node: &TestNode, count: i64) {
+pub(super) async fn subscriptions(node: &TestNode, count: i64) {
     until("the relay knows the subscriptions", || p2p(node).gossip_subscriptions.get() == count).await;
 }
 
 /// A stock peer that has subscribed to one topic.
-async fn subscriber(node: &TestNode, topic: &'static str) -> Gossiper {
+pub(super) async fn subscriber(node: &TestNode, topic: &'static str) -> Gossiper {
     let before = p2p(node).gossip_subscriptions.get();
     let peer = Gossiper::join(&relay(node), As::Explicit, &[topic]).await;
     subscriptions(node, before + 1).await;
@@ -40,18 +40,18 @@ async fn subscriber(node: &TestNode, topic: &'static str) -> Gossiper {
 }
 
 /// Opens a stream on which a peer can send any RPC.
-async fn rpc_stream(node: &TestNode, peer: &TestPeer) -> Stream {
+pub(super) async fn rpc_stream(node: &TestNode, peer: &TestPeer) -> Stream {
     peer.dial(&relay(node), relay_id(node)).await.unwrap();
     peer.open(relay_id(node), MESHSUB).await
 }
 
-async fn send_rpc(stream: &mut Stream, rpc: &[u8]) {
+pub(super) async fn send_rpc(stream: &mut Stream, rpc: &[u8]) {
     stream.write_all(rpc).await.unwrap();
     stream.flush().await.unwrap();
 }
 
 /// A peer that has subscribed to one topic, and the streams that the relay opens to it. Nothing reads them yet.
-async fn raw_subscriber(node: &TestNode, topic: &str) -> (Stream, TestPeer, IncomingStreams) {
+pub(super) async fn raw_subscriber(node: &TestNode, topic: &str) -> (Stream, TestPeer, IncomingStreams) {
     let (before, peer) = (p2p(node).gossip_subscriptions.get(), TestPeer::start());
     let incoming = peer.incoming(MESHSUB);
     let mut stream = rpc_stream(node, &peer).await;
@@ -99,7 +99,7 @@ async fn messages_without_a_valid_signature_are_not_forwarded() {
         ("signature", PubsubMessage { from: Some(b"nobody".to_vec()), ..good.clone() }),
         ("unsigned", PubsubMessage { signature: None, ..good.clone() }),
         ("source", PubsubMessage { from: None, ..good.clone() }),
-        ("number", PubsubMessage { seqno: Some(vec![1; 7]), ..good.clone() }),
+        ("number", PubsubMessage { seqno: Some(vec![1; 9]), ..good.clone() }),
         ("topic", PubsubMessage { topic: None, ..good.clone() }),
         ("topic", PubsubMessage::by(&key, 2, "dusk/relay/federation", b"not passed on")),
         ("topic", PubsubMessage::by(&key, 3, DIRECTORY, b"subscribed to by nobody")),

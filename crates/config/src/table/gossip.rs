@@ -14,7 +14,7 @@ settings! {
     /// Settings of gossipsub for libp2p peers.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct GossipConfig |values| {
-        /// The topics that are forwarded; if empty, gossipsub is off.
+        /// The topics that are forwarded, in which `*` matches any text; if empty, gossipsub is off.
         topics: Vec<String> = values.required(&P2P_GOSSIP_TOPICS, parse::topics)?,
         /// KiB of messages from one peer per minute.
         kib: NonZeroU32 = kib(values, &P2P_GOSSIP_BYTES)?,
@@ -29,7 +29,7 @@ settings! {
     P2P_GOSSIP_TOPICS = Setting::new(
         "RELAY_P2P_GOSSIP_TOPICS",
         Kind::Topics,
-        "Gossipsub topics whose messages are forwarded to all subscribers, at every node",
+        "Gossipsub and floodsub topics to forward. A star matches any text, as in /orbitdb/*",
     )
     .or("dusk/directory,dusk/sync");
     P2P_GOSSIP_RATE_LIMIT => rate: NonZeroU32 = Setting::new(

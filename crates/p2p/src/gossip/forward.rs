@@ -14,10 +14,10 @@ use super::refusal::InvalidMessage;
 impl Gossip {
     /// Queues a message for every subscriber of its topic at this node, except the peers in `except`, which have it
     /// already. This never waits: a slow peer whose queue is full misses the message, and nobody is charged for it.
-    pub(super) fn deliver(&self, topic: usize, message: &Published, payer: Option<Payer>, except: &[PeerId]) {
+    pub(super) fn deliver(&self, message: &Published, payer: Option<Payer>, except: &[PeerId]) {
         let metrics = &self.inner.context.metrics;
         let drop_message = |reason: DropReason| reason.count(metrics);
-        let Some(subscribers) = self.inner.subscribers.of_topic(topic).filter(|topic| !topic.is_empty()) else {
+        let Some(subscribers) = self.inner.subscribers.of_topic(&message.topic) else {
             return;
         };
         let frame = message.framed();
@@ -56,11 +56,11 @@ impl Gossip {
     /// Delivers a message from another node to the peers of this node, and to no other node.
     pub(super) fn deliver_from_node(&self, gossip: PeerGossip) -> Result<(), InvalidMessage> {
         // The node that received the message from a peer has verified its signature.
-        let (topic, message) = self.read_message(gossip.message)?;
+        let message = self.read_message(gossip.message)?;
         let source = PeerId::from_bytes(&message.source).map_err(|_| InvalidMessage::Source)?;
         self.record(&message)?;
         let payer = (!self.inner.trusted.contains(&source)).then(|| Payer { peer: peer_key(&source), address: None });
-        self.deliver(topic, &message, payer, &[source]);
+        self.deliver(&message, payer, &[source]);
         Ok(())
     }
 }

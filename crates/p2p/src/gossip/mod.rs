@@ -1,7 +1,7 @@
 //! gossipsub: a message that a peer publishes on one of the relay's topics reaches all subscribers in the cluster at
 //! once.
 //!
-//! Peers speak gossipsub 1.0 or 1.1, and see the relay as a peer that has subscribed to its topics. But the relay has
+//! Peers speak gossipsub 1.0, 1.1 or floodsub, and see the relay as a subscriber of its topics. But the relay has
 //! no mesh, waits for none, and does not announce the messages that it has (IHAVE): Dusk's clients mark it as an
 //! explicit peer, which is in nobody's mesh. Every new message with a valid signature is sent to all subscribers, and
 //! once to every other node, which sends it to its own peers and to no other node. Messages that peers only announce are
@@ -27,19 +27,18 @@ mod seen_cache;
 mod signature;
 mod subscriber;
 mod subscribers;
-mod unlisted_topics;
+mod subscriptions;
+mod topics;
 mod write;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use libp2p::{PeerId, Stream, StreamProtocol};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 
 use waystation_config::Config;
-use waystation_wire::p2p::pubsub;
 
 use super::connections::Connections;
 use super::context::{Context, SWEEP_INTERVAL};
@@ -52,11 +51,17 @@ use rate_limiter::GossipRateLimiter;
 use seen_cache::SeenCache;
 use subscriber::Subscriber;
 use subscribers::Subscribers;
-use unlisted_topics::UnlistedTopics;
+use topics::Topics;
 
 /// The protocol versions, newest first. Later versions only change the mesh.
-pub const PROTOCOLS: [StreamProtocol; 2] =
-    [StreamProtocol::new("/meshsub/1.1.0"), StreamProtocol::new("/meshsub/1.0.0")];
+pub const PROTOCOLS: [StreamProtocol; 3] =
+    [StreamProtocol::new("/meshsub/1.1.0"), StreamProtocol::new("/meshsub/1.0.0"), FLOODSUB];
+
+/// Floodsub is gossipsub without control messages.
+const FLOODSUB: StreamProtocol = StreamProtocol::new("/floodsub/1.0.0");
+
+/// The node allows one subscription by pattern for each such part of its memory. One takes less than a KiB.
+const MEMORY_PER_SUBSCRIPTION: usize = 16 << 10;
 
 /// Time in which a peer must replace a stream that the relay has ended.
 const REOPEN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -68,10 +73,7 @@ pub struct Gossip {
 }
 
 struct Inner {
-    topics: Vec<String>,
-    unlisted: UnlistedTopics,
-    /// The first message to each peer, which subscribes to all topics.
-    hello: Bytes,
+    topics: Topics,
     /// Trusted peers, which have no rate limit.
     trusted: Arc<[PeerId]>,
     subscribers: Subscribers,
@@ -92,14 +94,12 @@ impl Gossip {
     pub fn start(config: &Config, connections: Arc<Connections>, context: Context) -> Self {
         let gossip = &config.p2p.gossip;
         let metrics = &context.metrics;
-        let topics = gossip.topics.clone();
+        let subscriptions = config.memory.part(MEMORY_PER_SUBSCRIPTION, usize::MAX);
         let (node_queue, queued) = NodeQueue::new(metrics.clone());
         context.cluster.services.gossip.fill(Arc::new(node_queue));
         let inner = Inner {
-            hello: pubsub::subscribe_rpc(topics.iter().map(String::as_str)).into(),
-            subscribers: Subscribers::new(topics.len(), connections.clone(), metrics.clone()),
-            unlisted: UnlistedTopics::new(&topics),
-            topics,
+            subscribers: Subscribers::new(subscriptions, connections.clone(), metrics.clone()),
+            topics: Topics::new(&gossip.topics),
             trusted: config.p2p.trusted.as_slice().into(),
             rates: GossipRateLimiter::new(gossip, config.limits.tracked_addresses),
             seen: SeenCache::new(),

@@ -20,7 +20,8 @@ const MAX_BYTES: usize = 2 << 20;
 /// A bounded queue with one reader. It counts the messages that it drops.
 pub struct Queue {
     state: Mutex<State>,
-    changed: Notify,
+    /// Wakes the reader when there is a message or anything else to send, and when the queue is closed.
+    pub changed: Notify,
     metrics: Arc<Metrics>,
 }
 
@@ -98,19 +99,6 @@ impl Queue {
                 Ok(frame) => return Some((message, frame)),
                 Err(reason) => reason.count(&self.metrics),
             }
-        }
-    }
-
-    /// Waits for the next message; `None` once the queue is closed. Only one task may wait at a time.
-    pub async fn next(&self) -> Option<(Arc<PooledMessage>, Bytes)> {
-        loop {
-            if let Some(next) = self.pop(Instant::now()) {
-                return Some(next);
-            }
-            if self.is_closed() {
-                return None;
-            }
-            self.changed.notified().await;
         }
     }
 
@@ -239,18 +227,18 @@ mod tests {
         assert_eq!((fixture.dropped("memory"), std::iter::from_fn(|| slow.pop(now)).count()), (8, 2));
     }
 
-    #[tokio::test]
-    async fn a_paused_queue_can_be_resumed_and_a_closed_one_cannot() {
+    #[test]
+    fn a_paused_queue_can_be_resumed_and_a_closed_one_cannot() {
         let fixture = Fixture::new(9);
         let (queue, message) = (fixture.queue(), fixture.message(1, Instant::now()));
         queue.pause(DropReason::Slow);
         assert_eq!((queue.check_room(1), queue.push(&message)), (Err(DropReason::Shut), Err(DropReason::Shut)));
         queue.resume();
         assert_eq!(queue.push(&message), Ok(()));
-        assert!(queue.next().await.is_some());
+        assert!(queue.pop(Instant::now()).is_some());
         queue.close();
         queue.resume();
         assert_eq!(queue.push(&message), Err(DropReason::Shut));
-        assert!(queue.next().await.is_none() && queue.is_closed());
+        assert!(queue.pop(Instant::now()).is_none() && queue.is_closed());
     }
 }

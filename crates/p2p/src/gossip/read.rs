@@ -14,11 +14,10 @@ use crate::refusal::StreamRefusal;
 use crate::streams::Connection;
 use waystation_observe::refusals::Refusal;
 use waystation_platform::time;
-use waystation_wire::p2p::pubsub::{self, Announced, MAX_READ_BYTES, Published, Rpc};
+use waystation_wire::p2p::pubsub::{self, Announced, MAX_READ_BYTES, MessageError, Published, Rpc, Subscription};
 
 use super::rate_limiter::kib;
-use super::refusal::InvalidMessage;
-use super::refusal::{OverRate, SkipReason};
+use super::refusal::{InvalidMessage, OverRate, SkipReason, TOO_LARGE, TOO_MANY, UNSIGNED, advise};
 use super::subscriber::Subscriber;
 use super::{Gossip, signature};
 
@@ -102,7 +101,10 @@ impl Gossip {
     fn take_memory(&self, length: usize) -> Result<Option<SemaphorePermit<'_>>, SkipReason> {
         match length {
             ..=SMALL_RPC_BYTES => Ok(None),
-            _ if length > MAX_READ_BYTES => Err(SkipReason::TooLarge),
+            _ if length > MAX_READ_BYTES => {
+                advise(TOO_LARGE);
+                Err(SkipReason::TooLarge)
+            }
             _ => self.inner.large_rpcs.try_acquire_many(kib(length).get()).map(Some).map_err(|_| SkipReason::Memory),
         }
     }
@@ -119,11 +121,16 @@ impl Gossip {
     /// Handles an RPC. Fails if too many messages of the peer have been refused.
     fn handle_rpc(&self, connection: &Connection, subscriber: &Arc<Subscriber>, rpc: Rpc) -> Result<(), StreamRefusal> {
         let metrics = &self.inner.context.metrics;
-        for subscription in rpc.subscriptions {
-            match self.topic(&subscription.topic) {
-                Some(topic) => self.inner.subscribers.set_subscribed(subscriber, topic, subscription.subscribe),
-                None if subscription.subscribe => self.inner.unlisted.subscribed(&subscription.topic),
-                None => {}
+        let (topics, subscribers) = (&self.inner.topics, &self.inner.subscribers);
+        for Subscription { subscribe, topic } in rpc.subscriptions {
+            let payer = connection.limit_key().filter(|_| !self.is_trusted(connection));
+            if !subscribe {
+                subscribers.unsubscribe(subscriber, &topic);
+            } else if !topics.forwards(&topic) {
+                topics.warn(&topic);
+            } else if let Err(refusal) = subscribers.subscribe(subscriber, &topic, topics.has_name(&topic), payer) {
+                advise(refusal.advice());
+                metrics.refuse(&metrics.p2p.gossip_refused, &refusal, connection.address);
             }
         }
         for message in rpc.messages {
@@ -147,25 +154,34 @@ impl Gossip {
         let length = bytes.len();
         let read = self.read_message(bytes);
         // Peers also pass on messages that the relay already has from others. They are not charged for these.
-        if read.as_ref().is_ok_and(|(_, message)| self.inner.seen.contains(message)) {
+        if read.as_ref().is_ok_and(|message| self.inner.seen.contains(message)) {
             return Err(Refused::Invalid(InvalidMessage::Duplicate));
         }
         self.charge(connection, length).map_err(Refused::OverRate)?;
-        let (topic, message) = read.map_err(Refused::Invalid)?;
+        let message = read.map_err(Refused::Invalid)?;
         let source = signature::signer(&message).ok_or(Refused::Invalid(InvalidMessage::Signature))?;
         self.record(&message).map_err(Refused::Invalid)?;
         self.inner.context.metrics.p2p.gossip_received.inc();
         connection.record_use(time::monotonic());
         let payer = (!self.is_trusted(connection)).then(|| connection.into());
-        self.deliver(topic, &message, payer, &[source, connection.peer]);
+        self.deliver(&message, payer, &[source, connection.peer]);
         self.forward_to_nodes(&message);
         Ok(())
     }
 
-    /// Reads a message on one of the relay's topics, and returns it with the index of that topic.
-    pub(super) fn read_message(&self, bytes: Bytes) -> Result<(usize, Published), InvalidMessage> {
-        let message = pubsub::read_message(bytes)?;
-        Ok((self.topic(&message.topic).ok_or(InvalidMessage::Topic)?, message))
+    /// Reads a message on one of the relay's topics. Warns if a configuration is at fault.
+    pub(super) fn read_message(&self, bytes: Bytes) -> Result<Published, InvalidMessage> {
+        let message = pubsub::read_message(bytes).inspect_err(|error| match error {
+            MessageError::Source | MessageError::Number | MessageError::Unsigned => advise(UNSIGNED),
+            MessageError::TooLarge => advise(TOO_LARGE),
+            MessageError::Topic => advise("a message has no topic, or several. Publish each on one topic"),
+            MessageError::Malformed => {}
+        })?;
+        if !self.inner.topics.forwards(&message.topic) {
+            self.inner.topics.warn(&message.topic);
+            return Err(InvalidMessage::Topic);
+        }
+        Ok(message)
     }
 
     /// Charges a message of `length` bytes to the peer's rate limits.
@@ -181,11 +197,6 @@ impl Gossip {
     pub(super) fn record(&self, message: &Published) -> Result<(), InvalidMessage> {
         if self.inner.seen.insert(message, Instant::now()) { Ok(()) } else { Err(InvalidMessage::Duplicate) }
     }
-
-    /// The index of the topic, if the relay has it.
-    pub(super) fn topic(&self, name: &str) -> Option<usize> {
-        self.inner.topics.iter().position(|topic| topic == name)
-    }
 }
 
 /// Waits until the peer's read limit has room for `parts`.
@@ -199,6 +210,7 @@ async fn wait_for_limit(subscriber: &Subscriber, parts: usize) {
 fn parse(rpc: Vec<u8>) -> Result<Rpc, StreamRefusal> {
     let mut rpc = pubsub::read(rpc.into()).map_err(|_| StreamRefusal::Malformed)?;
     if rpc.messages.len() > MAX_MESSAGES || rpc.subscriptions.len() > MAX_SUBSCRIPTIONS {
+        advise(TOO_MANY);
         return Err(StreamRefusal::TooMany);
     }
     let mut room = MAX_ANNOUNCED;

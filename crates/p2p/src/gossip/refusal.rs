@@ -1,5 +1,6 @@
 //! Why a valid message is refused, or does not reach a subscriber.
 
+use waystation_observe::log_limiter::once_a_minute;
 use waystation_observe::metrics::Metrics;
 use waystation_observe::refusals;
 use waystation_observe::refusals::Refusal;
@@ -7,6 +8,39 @@ use waystation_wire::p2p::pubsub::MessageError;
 
 /// The name of the subscribers' queues in the metrics.
 pub const QUEUE: &str = "gossip";
+
+/// Logs what to change, because the protocol cannot tell a peer of a refusal.
+pub fn advise(advice: &'static str) {
+    if let Some(left_out) = once_a_minute(advice) {
+        tracing::warn!(left_out, "dropped libp2p gossip: {advice}");
+    }
+}
+
+pub const UNSIGNED: &str = "a message is unsigned, or lacks a source or a sequence number of up to 8 bytes. Use the \
+    signature policy StrictSign, and in rust-libp2p gossipsub instead of floodsub";
+pub const TOO_LARGE: &str = "a message is larger than 1 MiB. Publish smaller ones, or send the data over a circuit";
+pub const TOO_LARGE_FOR_RUST: &str = "a message is too large for a rust-libp2p subscriber. Publish at most 64 KiB, \
+    or 2 KiB if it uses floodsub";
+pub const TOO_MANY: &str = "a peer has too many topics, or messages in one RPC. Keep both to 1,000";
+
+refusals! {
+    /// The limit on subscriptions by pattern that is reached.
+    pub enum OverQuota {
+        Peer = "peer_topics";
+        Address = "address_topics";
+        Node = "node_topics";
+    }
+}
+
+impl OverQuota {
+    pub fn advice(self) -> &'static str {
+        match self {
+            Self::Peer => TOO_MANY,
+            Self::Address => "an address or subject has too many subscriptions. Raise RELAY_MEMORY_BYTES",
+            Self::Node => "this node has too many subscriptions. Raise RELAY_MEMORY_BYTES, or add nodes",
+        }
+    }
+}
 
 refusals! {
     /// The limit on received messages that is exhausted.

@@ -26,7 +26,7 @@ impl Gossip {
         let inner = &self.inner;
         let now = Instant::now();
         let mut bytes = 0;
-        let on_topics = announced.iter().filter(|announced| self.topic(&announced.topic).is_some());
+        let on_topics = announced.iter().filter(|announced| inner.topics.forwards(&announced.topic));
         let ids = on_topics.flat_map(|announced| &announced.ids).filter(|id| !inner.seen.contains_id(id));
         let missing = ids.filter(|id| {
             let is_new =

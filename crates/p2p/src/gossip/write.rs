@@ -13,10 +13,10 @@ use crate::streams::{Connection, OpenError, RecordFormat};
 use waystation_wire::p2p::peer_record::LEGACY;
 use waystation_wire::p2p::pubsub::MAX_SMALL_FRAME_BYTES;
 
-use super::Gossip;
 use super::queue::Queue;
-use super::refusal::DropReason;
+use super::refusal::{DropReason, TOO_LARGE_FOR_RUST, advise};
 use super::subscriber::Subscriber;
+use super::{FLOODSUB, Gossip};
 
 /// Time-out for writing one message. A slower peer misses the messages that wait behind it.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -25,6 +25,9 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Stock peers accept no more than five, and after that no stream of any protocol.
 const MAX_STREAMS: u8 = 4;
 const RETRY_DELAY: Duration = Duration::from_secs(30);
+
+/// Largest RPC that the floodsub of rust-libp2p reads, with its length prefix.
+const MAX_ONE_SHOT_BYTES: usize = 2 + 2048;
 
 impl Gossip {
     /// Sends a peer the relay's topics and then all queued messages. Continues on another connection when there is a
@@ -63,7 +66,7 @@ impl Gossip {
             connection.gossip_streams.fetch_add(1, Ordering::Relaxed);
             subscriber.queue.resume();
             let reason = match connection.open(protocol.clone()).await {
-                Ok(stream) => match self.write_on_stream(connection, stream, &subscriber.queue).await {
+                Ok(stream) => match self.write_on_stream(connection, protocol, stream, subscriber).await {
                     // The stream has broken.
                     Err(_) => DropReason::Broken,
                     // The queue is closed.
@@ -76,28 +79,48 @@ impl Gossip {
             subscriber.queue.pause(reason);
             tokio::time::sleep(RETRY_DELAY).await;
         }
-        while subscriber.subscriptions() == 0 {
+        while !subscriber.has_subscriptions() {
             tokio::time::sleep(RETRY_DELAY).await;
         }
         self.inner.connections.close(connection.id).await;
         std::future::pending().await
     }
 
-    async fn write_on_stream(&self, connection: &Connection, mut stream: Stream, queue: &Queue) -> io::Result<()> {
-        pause_if_slow(queue, stream.write_all(&self.inner.hello)).await?;
+    async fn write_on_stream(
+        &self,
+        connection: &Connection,
+        protocol: &StreamProtocol,
+        mut stream: Stream,
+        subscriber: &Subscriber,
+    ) -> io::Result<()> {
+        let queue = &subscriber.queue;
+        let announcement = || subscriber.subscriptions.lock().next_rpc();
+        subscriber.subscriptions.lock().announce_all(&self.inner.topics.names);
+        pause_if_slow(queue, stream.write_all(&announcement().unwrap_or_default())).await?;
+        // The boxes keep these rare cases out of the task of each subscriber.
+        let is_rust = || Box::pin(is_rust_libp2p(connection));
+        // The floodsub of rust-libp2p reads only one RPC from each stream.
+        let is_one_shot = *protocol == FLOODSUB && is_rust().await;
+        let max_for_rust = if is_one_shot { MAX_ONE_SHOT_BYTES } else { MAX_SMALL_FRAME_BYTES };
         loop {
-            let next = match queue.pop(Instant::now()) {
-                Some(next) => Some(next),
-                None => {
-                    pause_if_slow(queue, stream.flush()).await?;
-                    queue.next().await
+            let queued = || queue.pop(Instant::now()).map(|(message, frame)| (Some(message), frame));
+            let Some((message, frame)) = announcement().map(|frame| (None, frame)).or_else(queued) else {
+                if queue.is_closed() {
+                    return Ok(());
                 }
+                pause_if_slow(queue, stream.flush()).await?;
+                queue.changed.notified().await;
+                continue;
             };
-            let Some((message, frame)) = next else { return Ok(()) };
-            // The box keeps this rare case out of the task of each subscriber.
-            if frame.len() > MAX_SMALL_FRAME_BYTES && Box::pin(reads_only_small_rpcs(connection)).await {
+            if frame.len() > max_for_rust && is_rust().await {
+                advise(TOO_LARGE_FOR_RUST);
                 DropReason::TooLarge.count(&self.inner.context.metrics);
                 continue;
+            }
+            if is_one_shot {
+                // This fails if the peer has dropped the stream already.
+                drop(pause_if_slow(queue, stream.close()).await);
+                stream = connection.open(FLOODSUB).await.map_err(io::Error::other)?;
             }
             pause_if_slow(queue, stream.write_all(&frame)).await?;
             drop(message);
@@ -108,7 +131,7 @@ impl Gossip {
 /// Whether the peer runs rust-libp2p, as Dusk's clients do. By default that ends its stream at an RPC that is not small,
 /// so one large message of a stranger would cost it the next ones. Applications may give it another name, but it also
 /// signs its addresses in a format of its own, or not at all.
-async fn reads_only_small_rpcs(connection: &Connection) -> bool {
+async fn is_rust_libp2p(connection: &Connection) -> bool {
     let format = connection.record_format().await;
     matches!(format, RecordFormat::Known(LEGACY) | RecordFormat::Unsigned)
         || connection.is_named_rust_libp2p.load(Ordering::Relaxed)

@@ -1,4 +1,4 @@
-//! Messages of gossipsub (specs/pubsub, "The RPC" and "The Message"). They are framed by [`super::delimited`].
+//! Messages of gossipsub and floodsub (specs/pubsub, "The RPC" and "The Message"), framed by [`super::delimited`].
 //!
 //! Published messages are forwarded unchanged, including unknown fields. The signature covers all fields but the
 //! signature itself and the key, and the key must belong to the message's source. Unknown fields are covered too,
@@ -71,8 +71,9 @@ pub struct Subscription {
 pub struct Published {
     /// The id of the peer that published the message.
     pub source: Bytes,
-    /// The sequence number that the source gave the message.
-    pub number: [u8; 8],
+    /// The sequence number that the source gave the message. It has eight bytes, except that js-libp2p's floodsub
+    /// leaves out leading zeros.
+    pub number: Bytes,
     /// The topic.
     pub topic: String,
     /// The signature over [`Published::signed_bytes`].
@@ -108,7 +109,7 @@ pub enum MessageError {
     Malformed,
     /// Its source is missing.
     Source,
-    /// Its sequence number is missing, or does not have eight bytes.
+    /// Its sequence number is missing, or has more than eight bytes.
     Number,
     /// It has no topic, or several.
     Topic,
@@ -126,7 +127,7 @@ pub fn read_message(bytes: Bytes) -> Result<Published, MessageError> {
     let message = PubsubMessage::decode(bytes.clone()).map_err(|_| MessageError::Malformed)?;
     let signed = signed_parts(&bytes).ok_or(MessageError::Malformed)?;
     let source = message.from.filter(|source| !source.is_empty()).ok_or(MessageError::Source)?;
-    let number = message.seqno.as_deref().and_then(|number| number.try_into().ok()).ok_or(MessageError::Number)?;
+    let number = message.seqno.filter(|number| (1..=8).contains(&number.len())).ok_or(MessageError::Number)?;
     let [topic] = <[String; 1]>::try_from(message.topic).map_err(|_| MessageError::Topic)?;
     let signature = message.signature.filter(|signature| !signature.is_empty()).ok_or(MessageError::Unsigned)?;
     let key = message.key.filter(|key| !key.is_empty());
@@ -192,10 +193,10 @@ impl Published {
     }
 }
 
-/// Returns an RPC that subscribes to `topics`, with its length prefix.
+/// Returns an RPC that subscribes to each topic (true) or unsubscribes from it (false), with its length prefix.
 #[must_use]
-pub fn subscribe_rpc<'a>(topics: impl IntoIterator<Item = &'a str>) -> Vec<u8> {
-    let option = |topic: &str| SubOpts { subscribe: Some(true), topic: Some(topic.to_owned()) };
+pub fn subscribe_rpc<'a>(topics: impl IntoIterator<Item = (&'a str, bool)>) -> Vec<u8> {
+    let option = |(topic, subscribe): (&str, _)| SubOpts { subscribe: Some(subscribe), topic: Some(topic.to_owned()) };
     let rpc = RpcMessage { subscriptions: topics.into_iter().map(option).collect(), ..RpcMessage::default() };
     super::delimited::framed(&rpc)
 }
@@ -295,8 +296,8 @@ mod tests {
         let rpc = Rpc { subscriptions: vec![subscription(true, "a"), subscription(false, "b")], ..Rpc::default() };
         assert_eq!(read(bytes.clone().into()), Ok(rpc));
         assert_eq!(read(bytes[..bytes.len() - 1].to_vec().into()), Err(RpcError), "cut off");
-        let written = subscribe_rpc(["a", "bc"]);
-        assert_eq!(written[..], [15, 0x0a, 5, 8, 1, 0x12, 1, b'a', 0x0a, 6, 8, 1, 0x12, 2, b'b', b'c']);
+        let written = subscribe_rpc([("a", true), ("bc", false)]);
+        assert_eq!(written[..], [15, 0x0a, 5, 8, 1, 0x12, 1, b'a', 0x0a, 6, 8, 0, 0x12, 2, b'b', b'c']);
     }
 
     #[test]
@@ -326,7 +327,8 @@ mod tests {
             (PubsubMessage { from: None, ..message() }, MessageError::Source),
             (PubsubMessage { from: Some(Bytes::new()), ..message() }, MessageError::Source),
             (PubsubMessage { seqno: None, ..message() }, MessageError::Number),
-            (PubsubMessage { seqno: Some(vec![7; 7].into()), ..message() }, MessageError::Number),
+            (PubsubMessage { seqno: Some(vec![7; 9].into()), ..message() }, MessageError::Number),
+            (PubsubMessage { seqno: Some(Bytes::new()), ..message() }, MessageError::Number),
             (PubsubMessage { topic: Vec::new(), ..message() }, MessageError::Topic),
             (PubsubMessage { topic: vec!["a".into(), "b".into()], ..message() }, MessageError::Topic),
             (PubsubMessage { signature: None, ..message() }, MessageError::Unsigned),
