@@ -13,6 +13,7 @@ import connection
 import mls
 import order
 import packed
+import peers
 import platforms
 import push
 import storage
@@ -29,6 +30,8 @@ CHECKS: list[Check] = [
     push.a_blob_at_another_node_wakes_the_worker_of_a_closed_page_in_firefox,
     admission.a_page_renews_its_token_is_told_of_refusals_and_gets_turn_credentials,
     packed.the_packed_library_runs_its_first_example_in_node_and_built_by_vite,
+    peers.libp2p_peers_and_the_shell_write_to_offline_peers_across_nodes_and_regions,
+    peers.libp2p_peers_do_so_with_tokens_and_a_stranger_is_refused,
     mls.an_mls_member_who_was_away_for_ten_commits_loses_no_line,
     attachments.on_rocksdb_a_page_streams_an_attachment_to_its_disk_and_messages_pass_it,
     attachments.on_postgres_a_page_streams_an_attachment_to_its_disk_and_messages_pass_it,

@@ -16,11 +16,12 @@ PAGE = '<!doctype html><link rel="icon" href="data:,"><script type="module" src=
 # If the declarations had decayed to `any`, the expected error would be missing.
 MISUSE = """
 import { connect, Identity } from "waystation-client";
+import { mailboxOf } from "waystation-client/libp2p";
 import { fileStore } from "waystation-client/node";
 
 const client = connect({ urls: [], identity: Identity.generate(), store: fileStore("store") });
 // @ts-expect-error A number is not a message.
-await client.send("id", 42);
+await client.send(mailboxOf("id"), 42);
 """
 
 

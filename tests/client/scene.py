@@ -54,10 +54,11 @@ class Scene:
         until("the nodes are linked", lambda: all(node.metric("waystation_links_up") == count - 1 for node in nodes))
         return nodes
 
-    def start(self, node: Node) -> None:
+    def start(self, node: Node, settings: dict[str, str] | None = None) -> None:
         """Starts a node, also one that was killed, and waits until it is ready."""
-        seeds = ",".join(seed.addresses["GOSSIP"] for seed in self.processes if seed is not node)
-        process = node.start(self.options.binary, self.settings | {"RELAY_CLUSTER_SEEDS": seeds})
+        others = [other for other in self.processes if other is not node and other.region == node.region]
+        seeds = ",".join(other.addresses["GOSSIP"] for other in others)
+        process = node.start(self.options.binary, self.settings | {"RELAY_CLUSTER_SEEDS": seeds} | (settings or {}))
         self.processes[node] = process
         # This signal also ends a frozen node.
         self.running.callback(process.kill)

@@ -57,7 +57,7 @@ def running_regions(binary: Path, folder: Path, database_url: str) -> Iterator[R
     with ExitStack() as running:
 
         def start(node: Node, peer: Node, settings: dict[str, str]) -> None:
-            process = node.start(binary, HIGH_LIMITS | _federation(folder, node, peer) | settings)
+            process = node.start(binary, HIGH_LIMITS | federation(folder, node, peer) | settings)
             regions.processes[node] = running.enter_context(process)
 
         for node in regions.eu:
@@ -67,7 +67,8 @@ def running_regions(binary: Path, folder: Path, database_url: str) -> Iterator[R
         yield regions
 
 
-def _federation(folder: Path, node: Node, peer: Node) -> dict[str, str]:
+def federation(folder: Path, node: Node, peer: Node) -> dict[str, str]:
+    """The settings with which `node` federates with `peer`. The folder must have an authority."""
     certificate, key = make_certificate(folder, node.name, f"URI:urn:waystation:relay:{node.name}")
     return {
         "RELAY_FEDERATION_ENABLED": "true",
