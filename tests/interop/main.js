@@ -16,6 +16,9 @@ const { Cluster } = await import('./cluster.js')
 const { stopPeers } = await import('./peer.js')
 const { fetchKubo, killKubos } = await import('./kubo.js')
 const { balancedChecks, checks } = await import('./checks.js')
+const { topicRuns } = await import('./checks/topics.js')
+
+const runs = [[Cluster.start, checks], [Cluster.startBalanced, balancedChecks], ...topicRuns]
 
 const program = await fetchKubo()
 let doing, cluster
@@ -25,7 +28,7 @@ for (const signal of ['SIGINT', 'SIGTERM']) process.once(signal, () => end().fin
 setTimeout(() => failed(new Error(`all together took more than ${MOST_SECONDS} s`)), MOST_SECONDS * 1000)
 
 try {
-  for (const [start, list] of [[Cluster.start, checks], [Cluster.startBalanced, balancedChecks]]) {
+  for (const [start, list] of runs) {
     doing = 'the cluster starts'
     cluster = Object.assign(await start(binary), { program })
     await cluster.ready()
@@ -41,7 +44,7 @@ try {
 } catch (error) {
   await failed(error)
 }
-console.log(`${checks.length + balancedChecks.length} passed, 0 failed`)
+console.log(`${runs.flatMap(([, list]) => list).length} passed, 0 failed`)
 process.exit(0)
 
 async function failed (error) {
