@@ -45,10 +45,28 @@ pub struct Frame {
     pub contents: Vec<u8>,
 }
 
+/// What carries the frames of a client.
+pub trait Carrier {
+    /// Sends one frame.
+    async fn put(&mut self, frame: Vec<u8>);
+    /// Waits for the next frame.
+    async fn get(&mut self) -> Vec<u8>;
+}
+
+impl Carrier for Socket {
+    async fn put(&mut self, frame: Vec<u8>) {
+        self.send_raw(Message::Binary(frame.into())).await;
+    }
+
+    async fn get(&mut self) -> Vec<u8> {
+        self.next_binary().await
+    }
+}
+
 /// One connection of a mailbox client, with or without Noise.
-pub struct Application {
+pub struct Application<C = Socket> {
     /// The WebSocket, for tests that send invalid frames or expect a close.
-    pub socket: Socket,
+    pub socket: C,
     noise: Option<Transport>,
 }
 
@@ -59,20 +77,10 @@ impl Application {
         Self::attempt_on(Socket::open(address, "/", None).await.unwrap(), handshake).await
     }
 
-    /// Like [`Self::attempt`], but uses a socket that is already open.
-    pub async fn attempt_on(socket: Socket, handshake: Value) -> Self {
-        Self { socket, noise: None }.greet(handshake).await
-    }
-
     /// Like [`Self::attempt`], but encrypts the connection with Noise.
     pub async fn attempt_over_noise(address: SocketAddr, handshake: Value) -> Self {
         let (socket, transport) = start_noise(address).await;
         Self { socket, noise: Some(transport) }.greet(handshake).await
-    }
-
-    async fn greet(mut self, handshake: Value) -> Self {
-        self.send("h", &with(json!({"features": ["answers", "raw"]}), handshake), b"").await;
-        self
     }
 
     /// Connects, and expects that the handshake is accepted.
@@ -88,6 +96,18 @@ impl Application {
         this.expect("CaughtUp").await;
         this
     }
+}
+
+impl<C: Carrier> Application<C> {
+    /// Like [`Self::attempt`], but uses a socket that is already open.
+    pub async fn attempt_on(socket: C, handshake: Value) -> Self {
+        Self { socket, noise: None }.greet(handshake).await
+    }
+
+    async fn greet(mut self, handshake: Value) -> Self {
+        self.send("h", &with(json!({"features": ["answers", "raw"]}), handshake), b"").await;
+        self
+    }
 
     /// Sends a message, with `contents` as raw bytes after its JSON.
     pub async fn send(&mut self, id: &str, payload: &Value, contents: &[u8]) {
@@ -95,12 +115,12 @@ impl Application {
         if let Some(noise) = &mut self.noise {
             frame = noise.seal(&frame).unwrap();
         }
-        self.socket.send_raw(Message::Binary(frame.into())).await;
+        self.socket.put(frame).await;
     }
 
     /// Waits for the next frame.
     pub async fn next(&mut self) -> Frame {
-        let mut frame = self.socket.next_binary().await;
+        let mut frame = self.socket.get().await;
         if let Some(noise) = &mut self.noise {
             frame = noise.open(&frame).unwrap();
         }

@@ -112,7 +112,7 @@ async fn a_connection_is_closed_if_its_peer_has_no_reservation_and_only_identifi
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_reservation_ends_after_the_configured_time() {
+async fn a_reservation_announces_the_configured_time() {
     let node = TestNode::start(&with(&[("RELAY_P2P_RESERVATION_SECS", "60")])).await;
     let (peer, at) = (TestPeer::start(), relay_id(&node));
     peer.dial(&relay(&node), at).await.unwrap();

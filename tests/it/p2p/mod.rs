@@ -6,11 +6,14 @@ mod directory; // names of peers
 mod federation; // circuits between clusters
 mod gif; // GIF search
 mod gossip; // gossipsub
+mod gossip_topics; // topics by pattern, floodsub, and warnings
 mod joining; // nodes that still look for their cluster
 mod keys; // peers with RSA, secp256k1 and ECDSA keys
 mod limits; // quotas, rates and time-outs
+pub mod mailbox; // mailboxes on streams
 mod one_id; // nodes that share a peer id behind a load balancer
 mod own_key; // where the relay's key comes from
+mod pings; // peers that serve no pings
 mod ports; // opening and sharing ports
 mod proto3; // requests without the fields that are 0
 mod proxies; // ports behind proxies

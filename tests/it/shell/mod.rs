@@ -9,6 +9,7 @@ mod limits; // full mailboxes, rates and sizes
 mod lines; // slow, broken and frozen connections
 mod messages; // text, files, recipients and lifetimes
 mod output; // pipes, full disks and terminals
+mod peers; // libp2p peers
 mod resuming; // attachments through kills and outages
 mod strangers; // unwanted senders
 
