@@ -131,9 +131,14 @@ impl Peer {
         Ok(())
     }
 
+    /// Opens a stream to a connected peer.
+    pub async fn open(&self, to: PeerId, protocol: StreamProtocol) -> anyhow::Result<libp2p::Stream> {
+        Ok(self.streams.clone().open_stream(to, protocol).await?)
+    }
+
     /// Sends a request to a connected peer on a new stream, and returns everything that comes back.
     pub async fn request(&self, to: PeerId, protocol: StreamProtocol, request: &[u8]) -> anyhow::Result<Vec<u8>> {
-        let (mut stream, mut response) = (self.streams.clone().open_stream(to, protocol).await?, Vec::new());
+        let (mut stream, mut response) = (self.open(to, protocol).await?, Vec::new());
         stream.write_all(request).await?;
         stream.close().await?;
         stream.read_to_end(&mut response).await?;
