@@ -7,6 +7,7 @@ import { multiaddr } from '../interop/node_modules/@multiformats/multiaddr/dist/
 
 // After the shim, which they need.
 const { reservationAt, startPeer, stopPeers, through } = await import('../interop/peer.js')
+const { ping } = await import('../interop/ping.js')
 const { discover, register } = await import('../interop/rendezvous.js')
 const { inTime } = await import('../interop/until.js')
 
@@ -18,14 +19,14 @@ const relays = process.argv.slice(2).map((address) => multiaddr(address))
 const target = await startPeer({ listen: [reservationAt(relays[0])] })
 await register(target, target.getConnections()[0], NAMESPACE)
 
-const source = await startPeer()
+const source = await startPeer({ services: {} })
 const nobody = (await startPeer()).peerId
 for (const relay of Array(ROUNDS).fill(relays).flat()) {
   const connection = await source.dial(relay)
   await discover(connection, NAMESPACE)
   await searchDirectory(connection)
   const circuit = await source.dial(through(relay, target), { signal: inTime(), force: true })
-  await source.services.ping.ping(target.peerId)
+  await ping(circuit)
   await circuit.close()
   await source.dial(through(relay, nobody), { signal: inTime() }).then(
     () => { throw new Error('a peer without a reservation was reached') },
