@@ -22,6 +22,7 @@ mod connections;
 mod context;
 pub mod directory;
 mod error;
+mod executor;
 mod framing;
 pub mod gif;
 pub mod gossip;
@@ -46,6 +47,7 @@ mod swarm_task;
 mod tcp;
 pub mod turn_credentials;
 mod websocket;
+mod write_behind;
 mod yamux;
 
 use bytes::Bytes;

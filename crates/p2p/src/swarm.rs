@@ -15,6 +15,7 @@ use waystation_config::{Config, MemoryConfig};
 use waystation_security::proxies::TrustedProxies;
 
 use super::boxed::Boxed;
+use super::executor;
 use super::noise_or_tls::NoiseOrTls;
 use super::protocols::Protocols;
 use super::read_ahead::ReadAhead;
@@ -23,6 +24,7 @@ use super::shared_port::SharedPort;
 use super::streams::{self, ConnectionLimits};
 use super::tcp::{Tcp, detect_websocket};
 use super::websocket;
+use super::write_behind::WriteBehind;
 use super::yamux::Yamux;
 
 /// Protocol version that identify reports. It is the Dusk relay's own.
@@ -85,7 +87,8 @@ pub fn swarm(
     let noise_or_tls = NoiseOrTls::new(noise::Config::new(key)?, tls::Config::new(key).map_err(tls_error)?);
     let connections = own_ports.or_transport(shared_port).or_transport(dialled_websockets);
     let total_bytes = memory.total_bytes.unwrap_or(usize::MAX);
-    let connections = connections.map(move |connection, _| Filtered::new(connection, ReadAhead::new(total_bytes)));
+    let connections =
+        connections.map(move |connection, _| Filtered::new(WriteBehind::new(connection), ReadAhead::new(total_bytes)));
     let over_tcp = connections.upgrade(Version::V1Lazy).authenticate(noise_or_tls).multiplex(yamux(memory));
     let behaviour = Boxed(Behaviour {
         streams: streams::Behaviour::new(limits, protocols.supported(), Arc::new(protocols)),
@@ -110,7 +113,7 @@ pub fn swarm(
         .map_err(tls_error)?
         .with_behaviour(move |_| behaviour)
         .map_err(tls_error)?
-        .with_swarm_config(|config| config)
+        .with_swarm_config(|_| libp2p::swarm::Config::with_executor(executor::spawn))
         .with_connection_timeout(HANDSHAKE_TIMEOUT)
         .build();
     Ok(swarm)
