@@ -1,7 +1,7 @@
 //! The CPU time of a blob's life over libp2p, compared with a WebSocket on the TLS port of the same node.
 //!
 //! A life is: stored in RocksDB, delivered, acknowledged, deleted, and both receipts sent. The transports take turns with
-//! the same frames, and only the node's CPU time counts.
+//! the same frames, and only the node's CPU time counts. Afterwards a small node has to bear a crowd of slow peers.
 //!
 //! `[EDGES_BENCH_SECONDS=2] [EDGES_BENCH_BINARY=FILE] cargo bench --bench edges`
 
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use std::{env, fs};
 
 use anyhow::{Context, Result, bail};
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use futures::{AsyncReadExt, AsyncWriteExt, SinkExt, StreamExt};
 use rustls::{ClientConfig, RootCertStore};
 use serde_json::{Value, json};
@@ -33,6 +33,9 @@ use servers::{Server, UNLIMITED_MAILBOXES, free_port, local};
 /// The bytes of a blob, the pairs of clients, and the blobs that each pair has in flight.
 const LOADS: [(usize, usize, usize); 5] = [(1000, 1, 1), (1000, 32, 1), (1000, 8, 16), (32_000, 8, 1), (500_000, 4, 1)];
 const ROUNDS: usize = 5;
+
+/// So many peers stop reading a photo, and as many stop in the middle of sending one.
+const SLOW_PEERS: usize = 600;
 
 enum Client {
     Socket(Box<WebSocketStream<TlsStream<TcpStream>>>),
@@ -54,10 +57,14 @@ impl Client {
         Ok(Self::Peer { stream: Box::new(peer.open(relay, MAILBOX).await?), _peer: Box::new(peer) })
     }
 
+    async fn open(&mut self, id: &str) -> Result<()> {
+        self.send(json!({"type": "Handshake", "client_id": id, "features": ["answers", "raw"]}), &[]).await
+    }
+
     /// Opens a new mailbox, and returns its id.
     async fn greet(&mut self) -> Result<String> {
         let id = hex::encode(rand::random::<[u8; 32]>());
-        self.send(json!({"type": "Handshake", "client_id": id, "features": ["answers", "raw"]}), &[]).await?;
+        self.open(&id).await?;
         while self.next().await?["payload"]["type"] != "CaughtUp" {}
         Ok(id)
     }
@@ -149,6 +156,42 @@ async fn measure(node: &Server, pairs: &mut [Pair], blob: &[u8], batch: usize) -
     Ok((usage(node.child.id())?.cpu - before).as_secs_f64() * 1e6 / lives as f64)
 }
 
+/// Prints the node's peak memory under slow peers, and the longest life of a small blob beside them.
+async fn stall(node: &Server, port: u16) -> Result<()> {
+    static PHOTO: [u8; 1_000_000] = [0; _];
+    let mut pair = Pair::new(Client::peer(port).await?, Client::peer(port).await?).await?;
+    let (mut sender, mailbox, mut crowd) = (Client::peer(port).await?, "a".repeat(64), Vec::new());
+    sender.greet().await?;
+    sender.send(json!({"type": "EncryptedUpdate", "recipient_id": mailbox}), &PHOTO).await?;
+    sender.next().await?;
+    for _ in 0..SLOW_PEERS {
+        let (mut reader, mut writer) = (Client::peer(port).await?, Client::peer(port).await?);
+        reader.open(&mailbox).await?;
+        writer.greet().await?;
+        crowd.push((reader, writer));
+    }
+    let mut length = Vec::new();
+    prost::encode_length_delimiter(PHOTO.len() + 1, &mut length)?;
+    let uploads = join_all(crowd.iter_mut().map(async |(_, writer)| {
+        let Client::Peer { stream, .. } = writer else { return };
+        // The node resets the streams for which it has no memory.
+        let _ = (stream.write_all(&length).await, stream.write_all(&PHOTO).await);
+    }));
+    let (time, mut peak, mut slowest) = (Duration::from_secs(20), 0, Duration::ZERO);
+    let watching = async {
+        let end = Instant::now() + time;
+        while Instant::now() < end {
+            let begun = Instant::now();
+            pair.run(b"small", 1, begun + Duration::from_millis(1)).await?;
+            (peak, slowest) = (peak.max(usage(node.child.id())?.resident_bytes), slowest.max(begun.elapsed()));
+        }
+        anyhow::Ok(())
+    };
+    tokio::join!(tokio::time::timeout(time, uploads), watching).1?;
+    println!("{SLOW_PEERS} slow readers and writers each: {} of 256 MiB, slowest small blob {slowest:.1?}", peak >> 20);
+    Ok(())
+}
+
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
     // `cargo test --benches` asks only whether this builds.
@@ -169,13 +212,19 @@ async fn main() -> Result<()> {
         ("RELAY_P2P_ENABLED", "true"),
         ("RELAY_P2P_LISTEN", &format!("/ip4/127.0.0.1/tcp/{p2p_port}")),
         ("RELAY_P2P_ADDRESS_MAX_CONNECTIONS", "10000"),
+        ("RELAY_P2P_ADDRESS_RATE_LIMIT", "10000"),
+        ("RELAY_ADDRESS_MAX_CONNECTIONS", "10000"),
         ("RELAY_TURN_ENABLED", "false"),
         ("RELAY_LOG_LEVEL", "error"),
     ];
     let binary = env::var_os("EDGES_BENCH_BINARY").map_or(env!("CARGO_BIN_EXE_waystation").into(), PathBuf::from);
-    let node = Server::serve_with(&binary, "the relay", free_port()?, &[&settings[..], &UNLIMITED_MAILBOXES].concat())?;
-    // This is answered once the node has started.
-    node.metric("waystation_p2p_connections")?;
+    let start = |further: &[(&str, &str)]| {
+        let settings = [&settings[..], &UNLIMITED_MAILBOXES, further].concat();
+        let node = Server::serve_with(&binary, "the relay", free_port()?, &settings)?;
+        // This is answered once the node has started.
+        node.metric("waystation_p2p_connections").map(|_| node)
+    };
+    let node = start(&[])?;
 
     for (bytes, pairs, batch) in LOADS {
         let (mut sockets, mut peers, mut rounds, mut blob) = (Vec::new(), Vec::new(), Vec::new(), vec![0; bytes]);
@@ -197,5 +246,6 @@ async fn main() -> Result<()> {
              ratio {ratio:.2} ({least:.2} to {most:.2})"
         );
     }
-    Ok(())
+    drop(node);
+    stall(&start(&[("RELAY_MEMORY_BYTES", "256MiB")])?, p2p_port).await
 }

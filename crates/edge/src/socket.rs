@@ -33,7 +33,7 @@ use throttling::Throttled;
 use ticker::Ticker;
 use waystation_observe::metrics::Counted;
 use waystation_observe::metrics::count;
-use waystation_runtime::budget::Stall;
+use waystation_runtime::budget::{SMALL_BYTES, Stall};
 use waystation_runtime::outbox::{Next, Outbox, Outgoing};
 use waystation_runtime::protocol::{Incoming, Protocol, Step};
 use waystation_security::limiter::ConnectionLimiter;
@@ -90,8 +90,8 @@ struct Traffic {
     sent: u64,
     /// Bytes that this connection has added to the gauge of queued bytes.
     queued: i64,
-    /// Bytes written in all polls.
-    written: u64,
+    /// Bytes of large writes, in all polls.
+    bulk: u64,
 }
 
 /// The connection has ended. If the relay has cut it, this holds the metric label of the reason.
@@ -190,7 +190,7 @@ impl Socket {
             match self.frames.poll_write(&mut self.wire.stream, context) {
                 Poll::Ready(Ok(bytes)) => {
                     self.timeouts.written(now, bytes, self.frames.is_empty());
-                    self.traffic.written += bytes as u64;
+                    self.traffic.bulk += if bytes >= SMALL_BYTES { bytes as u64 } else { 0 };
                     self.outbox.wrote(self.frames.held_bytes());
                     self.write_stall.iter_mut().for_each(|stall| stall.moved(bytes, now));
                 }

@@ -37,7 +37,7 @@ use super::gossip::Gossip;
 use super::identity;
 use super::ip::ip_of;
 use super::listen::listen;
-use super::mailbox::Serve;
+use super::mailbox::{Mailboxes, Serve};
 use super::observed_addresses::ObservedAddresses;
 use super::protocols::Protocols;
 use super::rendezvous::{self, Rendezvous};
@@ -134,7 +134,7 @@ impl Host {
             directory: Directory::open(config, addresses.clone(), records, context.clone()).await?,
             turn_credentials: turn_credentials.map(|settings| TurnCredentials::new(settings, context.metrics.clone())),
             gossip,
-            mailboxes: config.services.has(Service::Mailbox).then(Arc::default),
+            mailboxes: config.services.has(Service::Mailbox).then(|| Mailboxes::new(&config.memory, circuits.clone())),
             gifs: GifSearch::start(config, context.clone())?,
             autonat: Arc::new(autonat),
             connections: connections.clone(),
@@ -214,7 +214,7 @@ impl Host {
 
     /// Passes mailbox streams to `serve`. They wait for the first call, and later calls have no effect.
     pub fn serve_mailboxes(&self, serve: Serve) {
-        drop(self.protocols.mailboxes.as_ref().map(|mailboxes| mailboxes.set(serve)));
+        drop(self.protocols.mailboxes.as_ref().map(|mailboxes| mailboxes.serve.set(serve)));
     }
 
     /// Drains the relay: it disconnects peers in batches, so that they go to another node. Peers with open circuits stay

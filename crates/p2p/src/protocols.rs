@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use libp2p::{PeerId, Stream, StreamProtocol, ping};
-use tokio::sync::SetOnce;
 
 use waystation_config::Service;
 use waystation_platform::time;
@@ -16,7 +15,7 @@ use super::context::Context;
 use super::directory::{DIRECTORY, Directory};
 use super::gif::{GIF, GifSearch};
 use super::gossip::{self, Gossip};
-use super::mailbox::{self, MAILBOX, Serve};
+use super::mailbox::{MAILBOX, Mailboxes};
 use super::refusal::StreamRefusal;
 use super::rendezvous::{RENDEZVOUS, Rendezvous};
 use super::streams::{Connection, ConnectionFuture, KeepAlive, NotAdmitted, RequestKind, RequestPermit, Services};
@@ -35,7 +34,7 @@ pub struct Protocols {
     /// gossipsub; `None` if no topics are configured.
     pub gossip: Option<Gossip>,
     /// The way to the mailbox service; `None` if the node does not offer that.
-    pub mailboxes: Option<Arc<SetOnce<Serve>>>,
+    pub mailboxes: Option<Arc<Mailboxes>>,
     pub gifs: GifSearch,
     pub autonat: Arc<AutoNat>,
     pub connections: Arc<Connections>,
@@ -133,9 +132,9 @@ impl Protocols {
         {
             self.handle(connection, RequestKind::TurnCredentials, turn_credentials.handle(peer, stream));
         } else if protocol == MAILBOX
-            && let Some(serve) = self.mailboxes.clone()
+            && let Some(mailboxes) = self.mailboxes.clone()
         {
-            self.handle(connection, RequestKind::Mailbox, mailbox::handle(serve, self.circuits.clone(), peer, stream));
+            self.handle(connection, RequestKind::Mailbox, mailboxes.handle(peer, stream));
         } else if let Some(gossip) = self.gossip.as_ref().filter(|_| gossip::PROTOCOLS.contains(&protocol)) {
             self.handle(connection, RequestKind::Gossip, gossip.clone().handle(peer, protocol, stream));
         }

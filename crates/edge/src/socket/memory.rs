@@ -11,11 +11,21 @@ use super::decoder::{Decoder, READ_BUFFER_BYTES};
 use super::{Ended, Phase, Socket};
 use crate::wire::LONG_READ_BYTES;
 use waystation_p2p::mailbox::Served;
+use waystation_runtime::budget::SMALL_BYTES;
 
 impl Served for Socket {
-    fn backlog(&self) -> (bool, u64) {
-        let is_paused = self.wire.is_queued() || self.is_held() || self.waiting.is_some();
-        (is_paused || !self.frames.is_empty(), self.wire.received() + self.traffic.written)
+    fn is_backed_up(&self) -> bool {
+        // A handshake always waits for a moment, which does not count.
+        let is_paused = (self.is_held() || self.waiting.is_some()) && self.wire.received() > SMALL_BYTES as u64;
+        is_paused || self.wire.is_queued() || !self.frames.is_empty()
+    }
+
+    fn awaits_budget(&self) -> bool {
+        self.wire.is_queued()
+    }
+
+    fn bulk_bytes(&self) -> u64 {
+        self.traffic.bulk
     }
 }
 
