@@ -26,10 +26,12 @@ impl Shell<'_> {
     fn types(&self, words: &str) {
         let mut blocks = PAGE.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
         let commands = blocks.find(|block| block.contains(words)).unwrap();
-        let programs = [program("psql"), env!("CARGO_BIN_EXE_waystation").into()];
+        let programs = [program("psql"), env!("CARGO_BIN_EXE_waystation").into(), "/bin/mv".into()];
         let path = std::env::join_paths(programs.iter().filter_map(|program| program.parent())).unwrap();
+        // As in a terminal, a failed line does not stop the next.
+        let script = format!("trap failed=1 ERR\n{commands}exit $(($? || failed))");
         let mut shell = Command::new("/bin/bash");
-        shell.args(["-e", "-o", "pipefail", "-c", commands]).current_dir(self.folder).env_clear().env("PATH", path);
+        shell.args(["-c", &script]).current_dir(self.folder).env_clear().env("PATH", path);
         shell.envs([("OWNER_URL", self.owner_url), ("ROLE", self.role), ("RELAY_POSTGRES_SCHEMA", self.schema)]);
         let output = shell.output().unwrap();
         assert!(output.status.success(), "{commands}{}", String::from_utf8_lossy(&output.stderr));
@@ -50,7 +52,7 @@ async fn a_dump_is_restored_for_a_role_without_ddl_when_the_first_host_is_a_stan
     let owner_url = url_of(&[&standby, &primary]);
     let url = format!("postgres://{PLAIN}:x@{}", owner_url.split_once('@').unwrap().1);
     let shell = Shell { folder: folder.path(), owner_url: &owner_url, role: PLAIN, schema: "waystation" };
-    shell.types("--role \"$ROLE\" |");
+    shell.types("--role \"$ROLE\")");
     let node = machine.start(&url, &[]).await;
     store(&node, "monday").await;
     shell.types("pg_dump");
