@@ -31,6 +31,7 @@ command -v curl >/dev/null || deploy/debian/require.sh curl
 namespace=(unshare --net)
 [ "$(id -u)" = 0 ] || namespace+=(--map-root-user)
 "${namespace[@]}" true || fail "no network namespace can be made here, so repeat this as root"
+python3 tests/examples/pasted.py "$@" || failed+=(pasted)
 
 work=$(mktemp -d -t waystation-examples-XXXXXX)
 trap 'rm -rf "$work"' EXIT

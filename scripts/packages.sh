@@ -46,5 +46,5 @@ folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT
 # Most of the time would go to compressing a package that nobody keeps.
 PACKAGE=$(DPKG_DEB_COMPRESSOR_LEVEL=0 scripts/deb.sh "$folder")
-export DEBIAN DEBIAN_WITH_POSTGRES PACKAGE PYTHONPATH=tests/sources
+export DEBIAN DEBIAN_WITH_POSTGRES PACKAGE PYTHONPATH=tests/sources:tests/harness
 nice python3 tests/packages/main.py

@@ -17,6 +17,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from terminal import watched
 from until import until
 
 ROOT = Path(__file__).parents[2]
@@ -63,8 +64,7 @@ class Shell:
     def type(self, commands: str) -> None:
         """Returns when the commands have ended. Raises an error if one has failed."""
         done = f"typed {os.urandom(8).hex()}"
-        # The trap misses a failure on the left of `&&`, so the last status counts too.
-        self._bash.stdin.write(f"failed=0\n{{\n{commands}\n}} </dev/null\necho {done} $(($? + failed))\n")
+        self._bash.stdin.write(f"{{\n{watched(commands)}\n}} </dev/null\necho {done} $?\n")
         self._bash.stdin.flush()
         [ended] = self.expect(f"…{done} …", seconds=self._timeout)
         assert ended.endswith(" 0"), f"one of these has failed:\n{commands}"
@@ -94,7 +94,6 @@ def running_shell(
         streams = {"stdin": subprocess.PIPE, "stdout": file, "stderr": file}
         bash = subprocess.Popen(["bash"], cwd=directory, env=environment, text=True, process_group=0, **streams)
     try:
-        bash.stdin.write("trap failed=1 ERR\n")
         yield Shell(bash, output, page, timeout)
     finally:
         with suppress(ProcessLookupError):
@@ -105,4 +104,4 @@ def running_shell(
 if __name__ == "__main__":
     section = sections(Path(sys.argv[1])).get(sys.argv[3], [])
     script = "".join(text for language, text in section if language == "sh")
-    subprocess.run(["bash", "-ec", script], cwd=sys.argv[2], stdin=subprocess.DEVNULL, check=True)
+    subprocess.run(["bash", "-c", watched(script)], cwd=sys.argv[2], stdin=subprocess.DEVNULL, check=True)

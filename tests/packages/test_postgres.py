@@ -17,7 +17,7 @@ class Postgres(unittest.TestCase):
         self.addCleanup(self.machine.stop)
         self.machine.run("dpkg", "--install", PACKAGE)
         until(lambda: self.machine.succeeds("pg_isready"), "PostgreSQL takes connections")
-        self.machine.run("sh", "-e", stdin=example("Debian package", "sh", 2))
+        self.machine.run("bash", "-c", example("Debian package", "sh", 2))
 
     def clients_of_the_database(self, settings: str) -> str:
         """Restarts the service with these settings, and returns the addresses from which it has connected."""

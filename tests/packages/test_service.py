@@ -57,7 +57,7 @@ class Service(unittest.TestCase):
         self.assertIn("(sealed)", self.machine.run("waystation", "admin", "status"))
 
     def test_limits_are_reloaded_as_the_manual_says(self) -> None:
-        self.machine.run("sh", "-ec", example("Debian package", "sh", -1))
+        self.machine.run("bash", "-c", example("Debian package", "sh", -1))
         self.machine.await_relay()
         self.machine.run("tee", SETTINGS, stdin="rate_limit = 5\n")
         self.assertIn("RELAY_RATE_LIMIT", self.machine.run("waystation", "admin", "reload"))

@@ -12,5 +12,5 @@ class UnitByHand(unittest.TestCase):
         machine = Machine(DEBIAN, [f"{SOURCES}/deploy", unpacked()])
         self.addCleanup(machine.stop)
         machine.run("install", f"{unpacked()}/usr/bin/waystation", "/usr/local/bin/")
-        machine.run("sh", "-e", stdin=f"cd {SOURCES}\n{example('systemd by hand', 'sh')}")
+        machine.run("bash", "-c", f"cd {SOURCES}\n{example('systemd by hand', 'sh')}")
         machine.await_relay()
