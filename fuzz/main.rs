@@ -6,6 +6,7 @@
 // Clippy lets tests unwrap, but not their helpers.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+mod backup;
 mod client;
 mod config;
 mod dcp;

@@ -21,10 +21,10 @@ use waystation_platform::file;
 pub const LIST: &str = "BACKUP_LIST";
 
 /// The first line, with the version of the format.
-const HEADING: &str = "waystation backup 1\n";
+pub(super) const HEADING: &str = "waystation backup 1\n";
 
 /// Longest list: enough for half a million files.
-const MAX_LIST_BYTES: u64 = 64 << 20;
+pub(super) const MAX_LIST_BYTES: u64 = 64 << 20;
 
 /// Bytes that are read at once, and between two reports.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -162,14 +162,14 @@ impl FileList {
         Ok(damage)
     }
 
-    fn text(&self) -> String {
+    pub(super) fn text(&self) -> String {
         let lines = self.0.iter().map(|(name, Content { bytes, sha256 })| format!("{sha256} {bytes} {name}\n"));
         let body: String = std::iter::once(HEADING.to_owned()).chain(lines).collect();
         format!("{body}{}\n", hex::encode(digest(&SHA256, body.as_bytes())))
     }
 
     /// Parses a list; `None` unless every byte is as [`FileList::text`] has written it.
-    fn parse(bytes: &[u8]) -> Option<Self> {
+    pub(super) fn parse(bytes: &[u8]) -> Option<Self> {
         let text = str::from_utf8(bytes).ok()?;
         let mut lines = text.strip_prefix(HEADING)?.lines();
         lines.next_back()?;
@@ -230,7 +230,7 @@ fn store_files(backup: &Path) -> Result<Vec<String>, BackupError> {
 }
 
 /// Whether a path is a plain name, at the top or in the store. No other may be listed, because a restore writes there.
-fn is_valid_path(path: &str) -> bool {
+pub(super) fn is_valid_path(path: &str) -> bool {
     let name = path.strip_prefix(STORE).and_then(|rest| rest.strip_prefix('/')).unwrap_or(path);
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
     name.starts_with(|first: char| first.is_ascii_alphanumeric()) && name.bytes().all(is_plain)

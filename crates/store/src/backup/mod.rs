@@ -8,10 +8,12 @@
 //! | `list` | the list of a backup's files, with sizes and checksums |
 //! | `verify` | checks the files and every entry of a backup |
 //! | `restore` | puts a backup in the place of a data directory's content |
+//! | `archive` | writes and reads a backup as a tar stream |
 //! | `start` | checks a data directory before a node opens it |
 //! | `search` | finds stores that lie where no node opens them |
 //! | `space` | measures the disk space that only backups take |
 
+mod archive;
 mod list;
 mod restore;
 mod search;
@@ -23,8 +25,9 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
+pub use archive::{verify_archive, write_archive};
 pub use list::{LIST, write_list};
-pub use restore::{Restored, restore};
+pub use restore::{Restored, restore, restore_archive};
 pub use search::stores_in;
 pub use space::kept_bytes;
 pub use start::{FirstStart, accept_copy, check_data_dir};
@@ -38,6 +41,10 @@ const RESTORING: &str = "RESTORING";
 
 /// The beginning of the name of a directory in which a restore has put the former content of a data directory.
 pub const REPLACED: &str = "replaced-";
+
+/// The directory of a backup while it is streamed. It is within the store's directory, where hard links work even if
+/// that is a mount of its own. A start deletes one that a crash has left.
+pub const OUTGOING: &str = ".outgoing";
 
 /// How far the work on a backup has come.
 #[derive(Debug, Clone, Copy)]
@@ -82,6 +89,9 @@ pub enum BackupError {
         /// The problems.
         damage: Vec<String>,
     },
+    /// An archive is incomplete, damaged, or something else.
+    #[error("the archive is not a valid backup: {0}")]
+    Archive(String),
     /// A backup was copied into the data directory, but not all of it, or over other files.
     #[error(
         "{path} holds a backup that is incomplete, or is mixed with the files of another store; restore the backup \
@@ -142,6 +152,12 @@ pub enum BackupError {
 #[must_use]
 pub fn is_backup(path: &Path) -> bool {
     path.join(STORE).is_dir() || path.join(LIST).is_file()
+}
+
+/// Whether a node has ever run on the directory, which makes it a data directory.
+#[must_use]
+pub fn was_opened(path: &Path) -> bool {
+    path.join(STORE).join(crate::rocks::LOCK).exists()
 }
 
 /// Returns a function that adds `path` to an error of the system.

@@ -4,13 +4,14 @@
 //! moved aside, not deleted. While some are moved and others not, the file [`RESTORING`] keeps nodes from starting.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, lchown};
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use nix::libc::O_NOFOLLOW;
 
+use super::archive::unpack;
 use super::list::{Content, FileList, LIST};
 use super::verify::{Verified, lock_store, verify};
 use super::{BackupError, Progress, REPLACED, RESTORING, Report, at, sync_directory};
@@ -38,13 +39,46 @@ pub struct Restored {
 /// # Errors
 /// [`BackupError`].
 pub fn restore(backup: &Path, data_dir: &Path, report: &mut Report<'_>) -> Result<Restored, BackupError> {
-    check_target(backup, data_dir)?;
+    check_target(Some(backup), data_dir)?;
     let _locks = (lock_store(backup)?, lock_store(data_dir)?);
-    let verified = verify(backup, report)?;
-    if !verified.found.damage.is_empty() {
-        return Err(BackupError::Damaged { path: backup.to_owned(), damage: verified.found.damage });
-    }
+    let verified = undamaged(verify(backup, report)?, backup)?;
     let list = verified.list.clone().map_or_else(|| FileList::of(backup, report), Ok)?;
+    replace(data_dir, |partial, owner| copy(backup, &list, partial, owner, report).map(|()| verified))
+}
+
+/// Restores an archive likewise. It is unpacked within `data_dir`, and verified there.
+///
+/// # Errors
+/// [`BackupError`].
+pub fn restore_archive(
+    input: &mut dyn Read,
+    data_dir: &Path,
+    report: &mut Report<'_>,
+) -> Result<Restored, BackupError> {
+    check_target(None, data_dir)?;
+    let _lock = lock_store(data_dir)?;
+    replace(data_dir, |partial, owner| {
+        let store = partial.join(STORE);
+        make_directory(&store, None)?;
+        unpack(input, &mut |name| create(&partial.join(name), owner).map(Some), report)?;
+        Owner::give(owner, &store)?;
+        sync_directory(&store)?;
+        undamaged(verify(partial, report)?, "the archive".as_ref())
+    })
+}
+
+fn undamaged(verified: Verified, backup: &Path) -> Result<Verified, BackupError> {
+    if verified.found.damage.is_empty() {
+        return Ok(verified);
+    }
+    Err(BackupError::Damaged { path: backup.to_owned(), damage: verified.found.damage })
+}
+
+/// Has `fill` put a backup into a new directory, and moves that backup into place.
+fn replace(
+    data_dir: &Path,
+    fill: impl FnOnce(&Path, Option<Owner>) -> Result<Verified, BackupError>,
+) -> Result<Restored, BackupError> {
     let owner = Owner::of(data_dir);
     if !data_dir.is_dir() {
         make_directory(data_dir, owner)?;
@@ -52,17 +86,18 @@ pub fn restore(backup: &Path, data_dir: &Path, report: &mut Report<'_>) -> Resul
     let _only_restore = lock_directory(data_dir)?;
     let partial = data_dir.join(PARTIAL);
     remove_directory(&partial)?;
-    let replaced = copy(backup, &list, &partial, owner, report).and_then(|()| swap(&partial, data_dir, owner));
+    let swapped = fill(&partial, owner).and_then(|verified| Ok((verified, swap(&partial, data_dir, owner)?)));
     let removed = remove_directory(&partial);
-    let replaced = replaced?;
+    let (verified, replaced) = swapped?;
     removed.map(|()| Restored { verified, replaced })
 }
 
 /// Refuses a data directory whose store cannot be moved aside.
-fn check_target(backup: &Path, data_dir: &Path) -> Result<(), BackupError> {
+fn check_target(backup: Option<&Path>, data_dir: &Path) -> Result<(), BackupError> {
     let unsuitable = |reason| Err(BackupError::Unsuitable { path: data_dir.to_owned(), reason });
     let Ok(target) = data_dir.metadata() else { return Ok(()) };
-    if backup.metadata().is_ok_and(|source| (source.dev(), source.ino()) == (target.dev(), target.ino())) {
+    let source = backup.and_then(|backup| backup.metadata().ok());
+    if source.is_some_and(|source| (source.dev(), source.ino()) == (target.dev(), target.ino())) {
         return unsuitable("it is the backup itself; start the node on it, or name another data directory");
     }
     if data_dir.join(STORE).symlink_metadata().is_ok_and(|store| store.is_symlink() || store.dev() != target.dev()) {
@@ -100,7 +135,7 @@ fn copy(
         let to = partial.join(name);
         // A link could lead to a file that root may read, and the owner of the copy may not.
         let source = OpenOptions::new().read(true).custom_flags(O_NOFOLLOW).open(&from).map_err(at(&from))?;
-        let target = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&to).map_err(at(&to))?;
+        let target = create(&to, owner)?;
         let copied = Content::copy(source, &target, &mut |bytes| {
             done += bytes;
             report(Progress::Copy { done, total })
@@ -109,7 +144,6 @@ fn copy(
             let damage = vec![format!("{name} has changed since it was verified")];
             return Err(BackupError::Damaged { path: backup.to_owned(), damage });
         }
-        Owner::give(owner, &to)?;
         target.sync_all().map_err(at(&to))?;
     }
     list.write(partial)?;
@@ -161,6 +195,11 @@ fn make_directory(path: &Path, owner: Option<Owner>) -> Result<(), BackupError> 
     path.parent().map_or(Ok(()), fs::create_dir_all).map_err(at(path))?;
     DirBuilder::new().mode(0o700).create(path).map_err(at(path))?;
     Owner::give(owner, path)
+}
+
+fn create(path: &Path, owner: Option<Owner>) -> Result<File, BackupError> {
+    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(at(path))?;
+    Owner::give(owner, path).map(|()| file)
 }
 
 fn remove_directory(path: &Path) -> Result<(), BackupError> {

@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use super::list::{FileList, LIST, Lists};
-use super::{BackupError, RESTORING, Report, at, is_backup, stores_in, sync_directory};
+use super::{BackupError, OUTGOING, RESTORING, Report, at, is_backup, stores_in, sync_directory};
 use crate::data_dir::STORE;
 use crate::rocks::{self, MANIFEST, SYNC_MARK};
 
@@ -42,12 +42,15 @@ pub fn check_data_dir(data_dir: &Path, backups: &Path) -> Result<(), BackupError
 }
 
 /// Compares the checksums if the directory is a backup, and then deletes the list, because the node changes the files.
+/// It also deletes the snapshot of a backup that was being streamed when the node crashed.
 ///
 /// # Errors
 /// [`BackupError::NotWhole`], [`BackupError::File`].
 pub fn accept_copy(data_dir: &Path) -> Result<FirstStart, BackupError> {
     let found = compare(data_dir, Some(&mut |_| true))?;
     let store = data_dir.join(STORE);
+    // Usually there is none. If it cannot be deleted, the next streamed backup reports that.
+    let _ = fs::remove_dir_all(store.join(OUTGOING));
     if found != FirstStart::Whole {
         not_whole(data_dir, rocks::signs_of_bad_copy(&store))?;
     }

@@ -54,3 +54,78 @@ fn backups_keep_the_space_of_files_that_the_store_has_deleted() {
     fs::remove_file(store.join("000001.blob")).unwrap();
     assert_eq!(kept_bytes(&[&backups], &store), 1000);
 }
+
+/// An archive with a key, and with files of these sizes in its store. They are zeros, like the end of an archive.
+fn archive_of(sizes: &[usize]) -> Vec<u8> {
+    let (backup, mut bytes) = (TempDir::new().unwrap(), Vec::new());
+    write(backup.path(), &[("p2p_keypair", 1)]);
+    sizes.iter().for_each(|size| write(backup.path(), &[(&format!("store/{size}.sst"), *size)]));
+    archive::pack(backup.path(), &list::FileList::of(backup.path(), &mut |_| true).unwrap(), &mut bytes).unwrap();
+    bytes
+}
+
+fn refusal(mut archive: &[u8]) -> String {
+    verify_archive(&mut archive, &mut |_| true).unwrap_err().to_string()
+}
+
+#[test]
+fn every_byte_of_an_archive_counts() {
+    let whole = archive_of(&[0, 1024]);
+    assert_eq!(verify_archive(&mut &whole[..], &mut |_| true).unwrap(), 1025);
+    for at in 0..whole.len() {
+        assert!(refusal(&whole[..at]).contains(if at == 0 { "empty" } else { "cut short" }), "{at}");
+        refusal(&[&whole[..at], &[whole[at] ^ 1], &whole[at + 1..]].concat());
+    }
+}
+
+proptest::proptest! {
+    #[test]
+    fn an_archive_that_has_lost_blocks_is_refused(
+        sizes in proptest::collection::vec(0..2000_usize, 0..4),
+        first: proptest::sample::Index,
+        count in 1..6_usize,
+    ) {
+        let mut bytes = archive_of(&sizes);
+        verify_archive(&mut &bytes[..], &mut |_| true).unwrap();
+        let from = first.index(bytes.len() / 512) * 512;
+        bytes.drain(from..bytes.len().min(from + count * 512));
+        refusal(&bytes);
+    }
+}
+
+#[test]
+fn the_cause_of_a_mangled_archive_is_named() {
+    let whole = archive_of(&[1]);
+    let lines: Vec<_> = whole.split(|byte| *byte == b'\n').collect();
+    for (bytes, cause) in [
+        (lines.join(&b"\r\n"[..]), "line ends"),
+        (b"\xff\xfeB\0A\0".to_vec(), "PowerShell"),
+        (b"\x1f\x8b\x08\0".to_vec(), "gzip"),
+        (b"an archive cannot go to a terminal\r\n".to_vec(), "exec -t"),
+        (whole.repeat(2), "follows its end"),
+        ([whole.clone(), vec![0; 1 << 20]].concat(), "follows its end"),
+        ([&whole[..1024], &whole].concat(), "twice"),
+        (vec![0; 1024], "no BACKUP_LIST"),
+    ] {
+        assert!(refusal(&bytes).contains(cause), "{cause}: {}", refusal(&bytes));
+    }
+}
+
+#[test]
+fn links_and_foreign_paths_are_not_restored() {
+    use tar::EntryType::{Directory, Fifo, GNULongName, Link, Regular, Symlink};
+    let root = TempDir::new().unwrap();
+    let (data, absolute) = (root.path().join("data"), root.path().join("x"));
+    let paths = ["../x", "store/../../x", absolute.to_str().unwrap(), "store/a/b", STORE, RESTORING];
+    let kinds = [Symlink, Link, Fifo, Directory, GNULongName].map(|kind| ("store/x", kind));
+    for (name, kind) in paths.map(|name| (name, Regular)).into_iter().chain(kinds) {
+        let mut header = tar::Header::new_gnu();
+        header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
+        header.set_entry_type(kind);
+        header.set_size(0);
+        header.set_cksum();
+        let error = restore_archive(&mut &header.as_bytes()[..], &data, &mut |_| true).unwrap_err();
+        assert!(error.to_string().contains("not a plain file"), "{name}: {error}");
+        assert!(data.read_dir().unwrap().next().is_none() && !absolute.exists());
+    }
+}
