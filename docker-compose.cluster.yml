@@ -10,7 +10,8 @@
 
 x-node: &node
   image: waystation:latest
-  build: .
+  # Only eu-1 builds the image, because several builds of one tag collide. No registry has it.
+  pull_policy: never
   restart: unless-stopped
   read_only: true
   cap_drop: [ALL]
@@ -80,6 +81,7 @@ x-us: &us
 services:
   eu-1:
     <<: *node
+    build: .
     environment: {<<: *eu, RELAY_NODE_ID: eu-1, RELAY_P2P_EXTERNAL_ADDRS: /ip4/127.0.0.1/tcp/4011}
     ports: ["127.0.0.1:8081:8080", "127.0.0.1:4011:4001"]
     networks: {default: {aliases: [eu]}}

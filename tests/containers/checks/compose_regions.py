@@ -28,7 +28,11 @@ async def check():
         for here, there in ((eu, us), (us, eu)):
             await _request(here, there)
             await _blob(here, there)
-    # The command that the documentation names for it.
+    # The manual's first trial, with a file in place of standard input.
+    bob = await execute("eu-1", "waystation", "id", "--key", "/dev/shm/bob.key")
+    await execute("us-2", "waystation", "send", "--key", "/dev/shm/alice.key", "--file", "/etc/hosts", bob.strip())
+    received = await execute("eu-1", "waystation", "receive", "--key", "/dev/shm/bob.key", "--follow", "--count", "1")
+    assert "localhost" in received, received
     report = await execute("us-2", "waystation", "bench", "vault", "--vault-url", "ws://eu-1:8080",
                            "--in-flight", "1", "--seconds", "1")
     assert "errors: 0" in report, report
