@@ -346,7 +346,7 @@ impl ReplicatedRecords {
     /// # Errors
     /// When the store fails.
     pub async fn count_tagged_here(&self, kind: &str, tag: &str) -> Result<usize, StoreError> {
-        Ok(self.records.scan(&tag_prefix(kind, tag), None, MAX_TAGGED, time::now()).await?.len())
+        self.count_tagged_up_to(kind, tag, MAX_TAGGED).await
     }
 
     /// Like [`ReplicatedRecords::count_tagged_here`], up to `most`.
