@@ -36,7 +36,7 @@ use waystation_domain::address::AddressKey;
 use waystation_observe::metrics::count;
 use waystation_observe::work::Work;
 use waystation_runtime::listener::{Listener, Socket};
-use waystation_security::admission::Refusal;
+use waystation_security::admission::Permit;
 use waystation_security::proxy_protocol::{self, Policy, Source};
 
 /// Longest head of a request, in bytes. A token may take half of it.
@@ -100,22 +100,28 @@ pub fn run(
     })
 }
 
+/// Counts a connection, if the node's memory and limits allow another.
+pub(crate) fn take_permit(edge: &Edge, address: Option<AddressKey>) -> Result<Permit, Refused> {
+    if edge.settings.headroom.is_some_and(|headroom| !headroom.admits(edge.admission.connections())) {
+        return Err(Refused::Memory);
+    }
+    Ok(edge.admission.connection(address)?)
+}
+
 fn admit(port: &Arc<Port>, stream: TcpStream, address: SocketAddr) {
     let edge = &port.edge;
     edge.metrics.edge.accepted.inc();
-    if edge.settings.headroom.is_some_and(|headroom| !headroom.admits(edge.admission.connections())) {
-        edge.metrics.work.failed(Work::Connections, "the node's memory is nearly full");
-        return port.rejecter.reject(edge, stream, address, Refused::Memory);
-    }
     let proxy = edge.proxies.contains(address.ip());
     let key = (!proxy).then(|| AddressKey::from(address.ip()));
-    let permit = match edge.admission.connection(key) {
+    let permit = match take_permit(edge, key) {
         Ok(permit) => permit,
         Err(refusal) => {
-            if refusal == Refusal::Full {
+            if refusal == Refused::Memory {
+                edge.metrics.work.failed(Work::Connections, "the node's memory is nearly full");
+            } else if refusal == Refused::Connections {
                 edge.metrics.work.failed(Work::Connections, "the node has as many as RELAY_MAX_CONNECTIONS allows");
             }
-            return port.rejecter.reject(edge, stream, address, refusal.into());
+            return port.rejecter.reject(edge, stream, address, refusal);
         }
     };
     edge.metrics.work.served(Work::Connections);

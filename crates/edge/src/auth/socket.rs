@@ -84,12 +84,16 @@ impl Auth {
         Ok(Grant { peer: Some(connection.clone()), ..self.grant(admitted, wanted, address)? })
     }
 
+    /// Also refunds the upgrade to the address if the token is valid, because the subject's limits apply instead.
     fn grant(
         self: &Arc<Self>,
         admitted: Result<Admitted, AuthRefusal>,
         wanted: Vec<Service>,
         address: AddressKey,
     ) -> Result<Grant, Denial> {
+        if admitted.as_ref().err().is_none_or(|why| why.is_of_subject()) {
+            self.edge.admission.refund_upgrade(address);
+        }
         let deny = |why| Denial { auth: self.clone(), address, why };
         let Admitted { subject, services, expires } = admitted.map_err(deny)?;
         let connection = self.connections.take_one(subject.key(), self.max_connections());
@@ -109,11 +113,6 @@ impl Auth {
 }
 
 impl Denial {
-    /// Whether the token was valid, and its subject is refused.
-    pub fn is_of_subject(&self) -> bool {
-        self.why.is_of_subject()
-    }
-
     /// Whether this refusal keeps the client from using `service`, which it does if the service requires a token.
     pub fn applies_to(&self, service: Service) -> bool {
         self.auth.guards(service)
@@ -147,12 +146,7 @@ impl Protocol for Closing {
 
 impl Grant {
     /// Returns a protocol that runs `inner` for as long as the client has a valid token.
-    pub fn wrap(self, inner: Box<dyn Protocol>, outbox: Outbox) -> Box<dyn Protocol> {
-        Arc::new(self).wrap_shared(inner, outbox)
-    }
-
-    /// Like [`Grant::wrap`], for a protocol that has yet to [choose](Grant::choose) its service.
-    pub fn wrap_shared(self: Arc<Self>, inner: Box<dyn Protocol>, outbox: Outbox) -> Box<dyn Protocol> {
+    pub fn wrap(self: Arc<Self>, inner: Box<dyn Protocol>, outbox: Outbox) -> Box<dyn Protocol> {
         Box::new(Guarded { inner, grant: self, outbox })
     }
 

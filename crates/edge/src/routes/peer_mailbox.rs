@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use super::Services;
 use crate::Edge;
-use crate::auth::{Auth, Denial};
+use crate::accept::take_permit;
+use crate::auth::Auth;
 use crate::refusal::Refused;
 use crate::socket::Socket;
 use crate::wire::Transport;
@@ -16,7 +17,6 @@ use waystation_observe::refusals::Refusal;
 use waystation_p2p::mailbox::{Opened, Serve, Served};
 use waystation_runtime::outbox::Outbox;
 use waystation_runtime::protocol::Protocol;
-use waystation_security::admission::Permit;
 
 /// The close code for a refusal that a WebSocket gets as the status 429 or 503.
 const TRY_AGAIN_LATER: u16 = 1013;
@@ -41,11 +41,7 @@ async fn open(edge: Edge, auth: Option<Arc<Auth>>, mailbox: MailboxService, open
     let rate = edge.admission.upgrade(key).map_err(|_| Refused::RateLimit);
     let mut checked = None;
     if let Some(auth) = auth.filter(|_| rate.is_ok()) {
-        let verdict = auth.admit_stream(token, &connection, key).await;
-        if verdict.as_ref().err().is_none_or(Denial::is_of_subject) {
-            edge.admission.refund_upgrade(key);
-        }
-        checked = Some(verdict);
+        checked = Some(auth.admit_stream(token, &connection, key).await);
     }
     let subject = checked.iter().flatten().map(|grant| grant.subject.clone()).next();
     let account = subject.as_ref().map_or_else(|| edge.budget.account(key), |user| edge.budget.account(user.key()));
@@ -59,15 +55,8 @@ async fn open(edge: Edge, auth: Option<Arc<Auth>>, mailbox: MailboxService, open
     let protocol = Box::new(mailbox.protocol(address, subject, outbox.clone()).of_peer(&connection.peer.to_bytes()));
     let protocol: Box<dyn Protocol> = match checked {
         None => protocol,
-        Some(Ok(grant)) => grant.wrap(protocol, outbox.clone()),
+        Some(Ok(grant)) => Arc::new(grant).wrap(protocol, outbox.clone()),
         Some(Err(denial)) => denial.close(&[Service::Mailbox], &outbox),
     };
     Box::new(Socket::new(edge, address, Transport::Right(Box::new(stream)), unread, outbox, protocol, Box::new(permit)))
-}
-
-fn take_permit(edge: &Edge, address: Option<AddressKey>) -> Result<Permit, Refused> {
-    if edge.settings.headroom.is_some_and(|headroom| !headroom.admits(edge.admission.connections())) {
-        return Err(Refused::Memory);
-    }
-    Ok(edge.admission.connection(address)?)
 }

@@ -58,9 +58,6 @@ pub async fn open(
         let address = ClientInfo::of(edge, request.extensions(), request.headers()).key;
         let wanted = offered.iter().copied().filter(|service| auth.guards(*service)).collect();
         let verdict = auth.admit_socket(token_of(&request), wanted, address).await.map(Arc::new);
-        if verdict.as_ref().err().is_none_or(Denial::is_of_subject) {
-            edge.admission.refund_upgrade(address);
-        }
         if let Ok(grant) = &verdict {
             request.extensions_mut().insert(grant.subject.clone());
         }
@@ -74,7 +71,7 @@ pub async fn open(
             Some(Ok(grant)) => {
                 let protocol =
                     build(Client { subject: Some(grant.subject.clone()), grant: Some(grant.clone()), ..client });
-                grant.wrap_shared(protocol, outbox)
+                grant.wrap(protocol, outbox)
             }
             Some(Err(denial)) if is_any_open => build(Client { denial: Some(denial), ..client }),
             Some(Err(denial)) => denial.close(offered, &outbox),
