@@ -111,6 +111,13 @@ impl TurnConfig {
 }
 
 impl table::TurnServerConfig {
+    /// Whether `user_allocations` equals the default of its setting.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_default_user_allocations(&self) -> bool {
+        table::TURN_USER_MAX_ALLOCATIONS.default.map(str::parse) == Some(Ok(self.user_allocations))
+    }
+
     /// The value of `allocations` that stands for no limit.
     #[doc(hidden)]
     pub fn unlimited_allocations(&self) -> usize {

@@ -18,9 +18,6 @@ use super::shared::Shared;
 /// Longest user name, in bytes (RFC 8489, section 14.3).
 const MAX_USERNAME_BYTES: usize = 508;
 
-/// The default of `RELAY_TURN_USER_MAX_ALLOCATIONS`.
-const DEFAULT_USER_ALLOCATIONS: usize = 64;
-
 /// Credentials with which a client has signed a request.
 pub struct Credentials {
     pub username: String,
@@ -77,7 +74,7 @@ impl Credentials {
         let user = Username::parse(&self.username).map_or("", |name| name.user);
         let is_digest = user.len() == 2 * size_of::<DigestKey>() && user.bytes().all(|byte| byte.is_ascii_hexdigit());
         // A program that embeds the relay may have changed only this field.
-        let is_chosen = config.user_allocations != DEFAULT_USER_ALLOCATIONS;
+        let is_chosen = !config.has_default_user_allocations();
         let applies = !self.is_fixed && (is_chosen || is_digest || user.parse::<PeerId>().is_ok());
         if applies { config.user_allocations } else { config.fixed_user_allocations }
     }
