@@ -7,10 +7,8 @@ use tokio::io::AsyncRead;
 use tokio_tungstenite::tungstenite::{Error, Message};
 
 use super::wire::Wire;
+use waystation_domain::spelling::bearer;
 use waystation_wire::p2p::delimited::{Length, LengthError};
-
-/// The start of the only text message. A frame that began like this would have a length of more than a gigabyte.
-const TOKEN_PREFIX: &[u8] = b"Bearer ";
 
 /// The part of a message that comes next.
 pub(super) enum Delimited {
@@ -51,11 +49,9 @@ impl Delimited {
                 Self::Body(body, _) => {
                     let body = std::mem::take(body);
                     *self = Self::new(wire);
-                    return Ok(if body.starts_with(TOKEN_PREFIX) {
-                        String::from_utf8(body)?.into()
-                    } else {
-                        body.into()
-                    });
+                    // A renewal is the only text. A frame that began like one would be longer than a gigabyte.
+                    let renewal = str::from_utf8(&body).ok().filter(|text| bearer(text).is_some());
+                    return Ok(renewal.map(Message::from).unwrap_or_else(|| body.into()));
                 }
             }
         }
