@@ -56,18 +56,20 @@ impl Purges {
                 });
             }
         }
-        let clusters = self.context.federation().map(|federation| federation.all_clusters()).unwrap_or_default();
-        let mut expected: Vec<_> = clusters.into_iter().map(|name| (name.to_string(), Remote::Cluster(name))).collect();
-        expected
-            .extend(self.nodes.other_stores().into_iter().map(|(_, run)| (run.node.to_string(), Remote::Node(run))));
+        let stores = self.nodes.other_stores().into_iter().map(|(_, run)| Remote::Node(run));
+        let expected: Vec<_> = self.clusters().chain(stores).collect();
         let mut erased = Erased { names: bound.len() as u64, ..Erased::default() };
         for some in subjects.chunks(PARALLEL) {
             for confirmed in
                 try_join_all(some.iter().map(|subject| self.purge_everywhere(*subject, None, true))).await?
             {
                 erased.blobs += confirmed.deleted;
-                let missing = expected.iter().filter(|(_, remote)| !confirmed.remotes.contains(remote));
-                erased.unconfirmed.extend(missing.map(|(name, _)| name.clone()));
+                let missing = expected.iter().filter(|remote| !confirmed.remotes.contains(remote));
+                erased.unconfirmed.extend(missing.filter_map(|remote| match remote {
+                    Remote::Node(run) => Some(run.node.to_string()),
+                    Remote::Cluster(name) => Some(name.to_string()),
+                    Remote::Caller(_) => None,
+                }));
             }
         }
         Ok(erased)
