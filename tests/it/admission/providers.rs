@@ -203,3 +203,10 @@ async fn keys_come_through_the_proxy_or_from_a_private_server_that_it_cannot_rea
     let downgrade = async { server.next().await.answer(302, &[("location", &url.replace("https", "http"))], "") };
     tokio::join!(check(&settings, &token, &["is no https:// URL"]), downgrade);
 }
+
+#[tokio::test]
+async fn a_set_whose_keys_were_all_skipped_is_not_called_empty() {
+    let provider = Provider::start(1).await;
+    provider.publish("/keys", jwk_set(&[1]).replace(r#""kty""#, r#""use":"","kty""#));
+    check(&provider.settings(), &provider.token(1, json!({})), &["only keys whose use"]).await;
+}

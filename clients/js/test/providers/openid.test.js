@@ -37,7 +37,10 @@ test("a rotation adds the new key, keeps the previous one, and drops the one bef
   tokens.push(await provider.logIn("web"), await provider.logIn("phone"));
   // The library retries until the node may fetch the keys again.
   await startUser(t, node, { token: tokens.at(-1) }).caughtUp();
-  assert.deepEqual(await outcomes(), ["token_unknown_key", "admitted", "admitted", "admitted"]);
+  const [dropped, ...others] = await outcomes();
+  // The token is recent, so its key might be a new one until the node may fetch the set again.
+  assert.match(dropped, /^(keys_unavailable|token_unknown_key)$/);
+  assert.deepEqual(others, ["admitted", "admitted", "admitted"]);
 });
 
 test("a token that one issuer signs in another's name is refused", async (t) => {

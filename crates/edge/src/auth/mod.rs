@@ -166,8 +166,13 @@ impl Auth {
             (verified, _) => return verified,
         };
         server.refresh(&tried).await;
+        // The cooldown may have prevented the fetch. An older token's key was withdrawn, so its client needs a new one.
+        let may_be_new = || {
+            Arc::ptr_eq(&server.keys(), &tried)
+                && Token::parse(token).is_ok_and(|it| it.is_recent(time::now().0 / 1000))
+        };
         match self.verify_now(token).0 {
-            Err(AuthRefusal::UnknownKey) if server.has_failed() => Err(AuthRefusal::KeysUnavailable),
+            Err(AuthRefusal::UnknownKey) if server.has_failed() || may_be_new() => Err(AuthRefusal::KeysUnavailable),
             verified => verified,
         }
     }

@@ -71,6 +71,11 @@ impl<'a> Token<'a> {
         Some(Self { header: json(header)?, claims: json(claims)?, message, signature })
     }
 
+    /// Whether the token may have been issued in the last two minutes, which allows for clocks that differ.
+    pub(super) fn is_recent(&self, now_seconds: u64) -> bool {
+        self.claim("iat").as_u64().is_none_or(|issued| now_seconds.saturating_sub(issued) < 120)
+    }
+
     /// Returns a claim, which is null if it is missing.
     pub(super) fn claim(&self, name: &str) -> &Value {
         self.claims.get(name).unwrap_or(&Value::Null)
@@ -129,7 +134,11 @@ impl<'a> Token<'a> {
         let mut named = keys.with_id(kid.as_deref()).peekable();
         if named.peek().is_none() {
             let known = Vec::from_iter(keys.with_id(None).filter_map(PublicKey::id)).join(", ");
-            let known = if keys.is_empty() { "no keys".to_owned() } else { excerpt(&known) };
+            let known = match keys.is_empty() {
+                true if keys.has_only_other_keys() => "only keys whose use, alg or type is not for signatures".into(),
+                true => "no keys".into(),
+                false => excerpt(&known),
+            };
             let kid = excerpt(kid.as_deref().unwrap_or("missing"));
             return Err(AuthRefusal::UnknownKey.because(format!("kid is {kid}, but the issuer's JWK Set has {known}")));
         }
