@@ -1,7 +1,7 @@
 //! A backup as a tar archive, which is written and read as a stream.
 //!
 //! Tar has no checksums of contents, and its readers accept an archive that ends between two entries. So the files are
-//! compared with the backup's list. The list comes first, so that it also exposes a cut archive that `tar` has unpacked.
+//! compared with the backup's list. The list comes first, so it also exposes a cut archive that `tar` has unpacked.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
