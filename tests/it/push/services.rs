@@ -117,3 +117,9 @@ async fn a_proxy_is_asked_only_for_checked_addresses_and_trusted_names() {
         until_async(&expected, async || heads.try_recv().is_ok_and(|head| head.starts_with(&expected))).await;
     }
 }
+
+#[test]
+fn a_proxy_is_asked_by_name_for_both_services_of_chrome() {
+    let hosts = waystation::config::Config::from_pairs([]).unwrap().web_push.proxy_hosts;
+    assert!(["fcm.googleapis.com", "jmt17.google.com"].iter().all(|host| hosts.iter().any(|own| own == host)));
+}

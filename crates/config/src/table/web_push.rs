@@ -51,7 +51,7 @@ settings! {
         "Push services, with their subdomains, that HTTPS_PROXY is asked for by name. The node resolves all others \
          itself, and gives the proxy a checked address",
     )
-    .or("fcm.googleapis.com,push.apple.com,push.services.mozilla.com,notify.windows.com,ntfy.sh");
+    .or("fcm.googleapis.com,jmt17.google.com,push.apple.com,push.services.mozilla.com,notify.windows.com,ntfy.sh");
     WEB_PUSH_DELAY_MS => delay: Duration = Setting::new(
         "RELAY_WEB_PUSH_DELAY_MS",
         Kind::integer(0, 600_000, Unit::Milliseconds),
