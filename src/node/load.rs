@@ -3,17 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::live_settings::LiveSettings;
 use waystation_cluster::membership::Membership;
 use waystation_cluster::node_info::Load;
+use waystation_domain::mailbox::Usage;
 use waystation_edge::admin::Settings;
 use waystation_mailbox::MailboxService;
 use waystation_observe::metrics::Metrics;
 use waystation_observe::problems::Kind;
 use waystation_platform::time;
-use waystation_store::RocksStore;
+use waystation_store::{PostgresStore, RocksStore};
 
 /// Interval of reports.
 pub const REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -24,8 +26,8 @@ pub struct LoadReport {
     pub mailbox: MailboxService,
     /// The store on disk, if there is one.
     pub disk: Option<Arc<RocksStore>>,
-    /// Whether other nodes change the number of blobs too.
-    pub is_store_shared: bool,
+    /// The database, if there is one. Other nodes change its number of blobs too.
+    pub database: Option<Arc<PostgresStore>>,
     pub metrics: Arc<Metrics>,
     pub settings: Arc<LiveSettings>,
     /// Whether the node accepts blobs of other stores.
@@ -37,9 +39,9 @@ pub struct LoadReport {
 impl LoadReport {
     /// Reports forever. The other nodes are sent changes only.
     pub async fn run(self) {
-        let (mut reported, mut last_counts) = (None, None);
+        let (mut reported, mut last_counts, mut last_usage) = (None, None, None);
 
-        if self.is_store_shared {
+        if self.database.is_some() {
             // A database may be slow to answer, and its counts are not zero meanwhile.
             self.metrics.mailbox.blobs.expire();
             self.metrics.mailbox.bytes.expire();
@@ -49,7 +51,7 @@ impl LoadReport {
             if let Some(disk) = &self.disk {
                 disk.recover().await;
             }
-            if let Some(load) = self.measure(&mut last_counts).await
+            if let Some(load) = self.measure(&mut last_counts, &mut last_usage).await
                 && reported.replace(load) != Some(load)
             {
                 self.membership.report_load(load).await;
@@ -63,13 +65,23 @@ impl LoadReport {
     }
 
     /// `last_counts` has the number of blobs in the store and in their metric, as the previous call has found them.
-    async fn measure(&self, last_counts: &mut Option<(i64, i64)>) -> Option<Load> {
+    async fn measure(
+        &self,
+        last_counts: &mut Option<(i64, i64)>,
+        last_usage: &mut Option<(Instant, Usage)>,
+    ) -> Option<Load> {
         let limit = self.settings.current().mailbox.total_bytes;
         self.metrics.mailbox.limit_bytes.set(gauge(limit));
-        let (usage, _) = self.mailbox.usage().await.ok()?;
+        // An idle database is not asked again. The metric shows this node's own changes before the store's check does.
+        let since = self.database.as_ref().filter(|_| !self.closing.is_cancelled()).and_then(|it| it.unchanged_since());
+        let usage = match last_usage.take() {
+            Some((at, usage)) if Some(at) == since && gauge(usage.blobs) == self.metrics.mailbox.blobs.get() => usage,
+            _ => self.mailbox.usage().await.ok()?.0,
+        };
+        *last_usage = since.map(|since| (since, usage));
         self.metrics.mailbox.bytes.set(gauge(usage.bytes));
         let (metric, stored) = (&self.metrics.mailbox.blobs, gauge(usage.blobs));
-        if self.is_store_shared {
+        if self.database.is_some() {
             metric.set(stored);
         } else {
             // The metric follows each change, but is left wrong if a sweep sets it during one. A difference may also be

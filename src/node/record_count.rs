@@ -13,7 +13,7 @@ use waystation_edge::admin::RecordCounts;
 use waystation_edge::admin::proto::RecordCount;
 use waystation_observe::metrics::{Metrics, RecordLabel};
 use waystation_runtime::rounds::Rounds;
-use waystation_store::{MAX_PAGE_RECORDS, RecordKind, Records, StoreError};
+use waystation_store::{RecordKind, Records, StoreError};
 
 /// A count reads all records, so the task then rests for this multiple of the count's duration, even if an operator
 /// asks for the status.
@@ -57,21 +57,14 @@ impl RecordCounter {
             ("subscriptions", prefix_of_kind(SUBSCRIPTION)),
             ("other", Bytes::new()),
         ];
-        let mut counts = kinds.each_ref().map(|(kind, _)| RecordCount { kind: (*kind).to_owned(), count: 0, bytes: 0 });
-        let mut after = None;
-        while let Some(page) = self.records.next_page(b"", &mut after, MAX_PAGE_RECORDS).await? {
-            for (key, record) in &page {
-                if let Some(at) = kinds.iter().position(|(_, prefix)| key.starts_with(prefix)) {
-                    counts[at].count += 1;
-                    counts[at].bytes += (key.len() + record.value.len()) as u64;
-                }
-            }
+        let totals = self.records.totals(&kinds.clone().map(|(_, prefix)| prefix)).await?;
+        let mut counts = Vec::new();
+        for ((kind, _), (count, bytes)) in kinds.into_iter().zip(totals) {
+            self.metrics.store.records.get_or_create(&RecordLabel { kind }).set(gauge(count));
+            self.metrics.store.record_bytes.get_or_create(&RecordLabel { kind }).set(gauge(bytes));
+            counts.push(RecordCount { kind: kind.to_owned(), count, bytes });
         }
-        for ((kind, _), counted) in kinds.into_iter().zip(&counts) {
-            self.metrics.store.records.get_or_create(&RecordLabel { kind }).set(gauge(counted.count));
-            self.metrics.store.record_bytes.get_or_create(&RecordLabel { kind }).set(gauge(counted.bytes));
-        }
-        *self.counts.lock() = counts.into();
+        *self.counts.lock() = counts;
         Ok(())
     }
 

@@ -348,7 +348,7 @@ impl<'a> Start<'a> {
             membership: node.membership.clone(),
             mailbox: node.mailbox.clone(),
             disk: stores.disk.clone(),
-            is_store_shared: node.cluster.is_store_shared(),
+            database: stores.database.clone(),
             metrics: metrics.clone(),
             settings: self.settings.clone(),
             accepts_blobs: node.mailbox.accepts_blobs(),

@@ -162,6 +162,19 @@ pub trait Records: Send + Sync {
         Ok(Some(page))
     }
 
+    /// Returns the number and the bytes of the unexpired records for each prefix. A record counts for its first match.
+    async fn totals(&self, prefixes: &[Bytes]) -> Result<Vec<(u64, u64)>, StoreError> {
+        let (mut totals, mut after) = (vec![(0, 0); prefixes.len()], None);
+        while let Some(page) = self.next_page(b"", &mut after, MAX_PAGE_RECORDS).await? {
+            for (key, record) in &page {
+                if let Some(at) = prefixes.iter().position(|prefix| key.starts_with(prefix)) {
+                    totals[at] = (totals[at].0 + 1, totals[at].1 + (key.len() + record.value.len()) as u64);
+                }
+            }
+        }
+        Ok(totals)
+    }
+
     /// Deletes at most `limit` expired records, those that expired first before others; returns how many.
     ///
     /// Not atomic as a whole: after an error, some of them may be deleted.

@@ -179,7 +179,11 @@ impl Offload {
 
     async fn keep_below(self: &Arc<Self>, settings: Settings) {
         loop {
-            match self.capacity().await {
+            // The node's load report keeps this metric current, which spares a database a statement each second.
+            let used = self.context.metrics.mailbox.bytes.get().max(0).unsigned_abs();
+            let reported = StorageCapacity { used, max: self.context.quota().total_bytes };
+            let here = if self.context.cluster.is_store_shared() { Ok(reported) } else { self.capacity().await };
+            match here {
                 Ok(here) if here.bytes_above(settings.threshold) > 0 && !self.context.is_draining() => {
                     if let Err(error) = self.run_unless_leased(Goal::Below(settings.threshold)).await {
                         self.context.loop_failed("offload", "offload", &error);

@@ -91,6 +91,12 @@ impl PostgresStore {
         self.database.is_restored()
     }
 
+    /// Since when the checks, one each second, have found the same usage; `None` if that is unknown.
+    #[must_use]
+    pub fn unchanged_since(&self) -> Option<tokio::time::Instant> {
+        self.database.unchanged_since()
+    }
+
     /// Gives the store the gossip of its other nodes, so that it can refuse a copy that they have abandoned.
     pub fn set_neighbours(&self, neighbours: Neighbours) {
         self.database.set_neighbours(neighbours);

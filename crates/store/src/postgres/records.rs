@@ -42,6 +42,27 @@ impl Records for PostgresStore {
         self.database.read(call).await?.iter().map(|row| Ok((row.bytes("key")?, read_record(row)?))).collect()
     }
 
+    /// The server counts, so that no record travels. It does so in steps, so that no statement times out.
+    async fn totals(&self, prefixes: &[Bytes]) -> Result<Vec<(u64, u64)>, StoreError> {
+        let sums = "(SELECT min(n)::int FROM unnest($3) WITH ORDINALITY u(p, n) WHERE position(p IN key) = 1) \
+            AS item, count(*), sum(length(key) + length(value))";
+        let range = "records WHERE key >= $1 AND key < $2 AND coalesce(expires > $4, true) GROUP BY 1";
+        let (mut totals, mut next) = (vec![(0, 0); prefixes.len()], Some(Vec::<u8>::new()));
+        while let Some(from) = next {
+            let step = Call::select_only("key", "records WHERE key >= $1 ORDER BY key OFFSET 50000 LIMIT 1");
+            let end = self.database.read(step.value(from.clone())).await?;
+            next = end.first().map(|row| row.column("key")).transpose()?;
+            let end = next.clone().unwrap_or_else(|| vec![u8::MAX; MAX_KEY_BYTES + 1]);
+            let call =
+                Call::select_only(sums, range).value(from).value(end).array(prefixes.iter().map(|it| it.to_vec()));
+            for row in self.database.read(call.value(columns::time(waystation_platform::time::now()))).await? {
+                let Ok(total) = row.item(&mut totals) else { continue };
+                *total = (total.0 + row.unsigned("count")?, total.1 + row.unsigned("sum")?);
+            }
+        }
+        Ok(totals)
+    }
+
     async fn sweep(&self, now: Millis, limit: usize) -> Result<usize, StoreError> {
         if self.clock_check.may_be_ahead(now) {
             return Ok(0);

@@ -123,8 +123,9 @@ impl Cause {
     fn of_server(error: &DbError) -> Self {
         let printable = |character: char| if character.is_control() { ' ' } else { character };
         let message: String = error.message().chars().take(MAX_MESSAGE_CHARS).map(printable).collect();
-        // PgBouncer has one code for all its errors, and does not translate them.
-        let pooler_says = |words: &str| *error.code() == SqlState::PROTOCOL_VIOLATION && message.contains(words);
+        // PgBouncer has one code for all its errors, and the poolers of Supabase and Neon another. None translates.
+        let is_pooler = [SqlState::PROTOCOL_VIOLATION, SqlState::INTERNAL_ERROR].contains(error.code());
+        let pooler_says = |words: &str| is_pooler && message.contains(words);
         match *error.code() {
             SqlState::INVALID_PASSWORD => Self::Password(message),
             SqlState::INVALID_AUTHORIZATION_SPECIFICATION => Self::NotAdmitted(message),
@@ -136,6 +137,10 @@ impl Cause {
             | SqlState::SYNTAX_ERROR => Self::Options(message),
             _ if pooler_says("authentication failed") || pooler_says("no such user") => Self::Password(message),
             _ if pooler_says("SSL required") || pooler_says("login rejected") => Self::NotAdmitted(message),
+            _ if ["Wrong password", "user not found", "tenant/user"].into_iter().any(pooler_says) => {
+                Self::Password(message)
+            }
+            _ if pooler_says("SSL connection is required") => Self::NotAdmitted(message),
             _ if pooler_says("no such database") => Self::NoDatabase(message),
             _ if pooler_says("unsupported startup parameter") => Self::Options(message),
             _ => Self::Unavailable(message),
@@ -193,6 +198,8 @@ impl From<tokio_postgres::Error> for Cause {
         match with_causes(&error) {
             text if text.ends_with("server does not support TLS") => Self::NoTls,
             text if text.ends_with("password missing") => Self::NoPassword,
+            // Supabase's pooler may refuse within the SCRAM exchange.
+            text if text.ends_with("Wrong password") => Self::Password(text),
             text if text.starts_with("authentication error") => Self::Authentication(text),
             text => Self::Network(text),
         }

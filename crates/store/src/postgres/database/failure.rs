@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tokio_postgres::error::{DbError, SqlState};
+use tokio_postgres::error::{DbError, Severity, SqlState};
 
 use crate::StoreError;
 use crate::postgres::connect::ConnectError;
@@ -126,6 +126,9 @@ impl Failure {
             (Kind::Statement, "enlarge the disk of the database, or lower RELAY_MAX_STORAGE_BYTES")
         } else if *code == SqlState::TOO_MANY_CONNECTIONS || ["08", "57"].iter().any(|c| code.code().starts_with(c)) {
             // These classes are connection exceptions, which poolers report too, and shutdowns.
+            (Kind::Unavailable, CHECK_SERVER)
+        } else if error.parsed_severity() == Some(Severity::Fatal) || error.severity() == "FATAL" {
+            // The connection ends, whatever the code. Supabase's pooler gives XX000 for a server that it has lost.
             (Kind::Unavailable, CHECK_SERVER)
         } else {
             (Kind::Statement, "see the log of the database")

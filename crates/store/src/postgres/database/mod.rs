@@ -109,6 +109,8 @@ struct Shared {
     copy: Mutex<(Instance, Endpoint)>,
     copy_state: watch::Sender<Option<(CopyInUse, LastUse)>>,
     neighbours: watch::Sender<Neighbours>,
+    /// The digest of the state whose details the monitor has last read, and when it did.
+    digest: Mutex<Option<(i32, Instant)>>,
     health: Health,
     metrics: PostgresMetrics,
 }
@@ -145,8 +147,9 @@ impl Database {
         choice.observe(&found);
         let is_restored = found.is_restored();
         let (store_id, copy) = (found.store_id, Mutex::new((found.instance, server.endpoint.clone())));
-        let (copy_state, neighbours, health) = Default::default();
-        let shared = Arc::new(Shared { target, store_id, is_restored, copy, copy_state, neighbours, health, metrics });
+        let (copy_state, neighbours, digest, health) = Default::default();
+        let shared =
+            Arc::new(Shared { target, store_id, is_restored, copy, copy_state, neighbours, digest, health, metrics });
         let monitor = Monitor::new(shared.clone(), choice, server, report);
         Ok(Self::start(shared, monitor, config.connections, supervisor))
     }
@@ -210,6 +213,10 @@ impl Database {
 
     pub fn copy_state(&self) -> watch::Receiver<Option<(CopyInUse, LastUse)>> {
         self.shared.copy_state.subscribe()
+    }
+
+    pub fn unchanged_since(&self) -> Option<Instant> {
+        self.shared.digest.lock().map(|(_, at)| at).filter(|_| self.shared.health.outage().is_none())
     }
 
     pub fn is_restored(&self) -> bool {

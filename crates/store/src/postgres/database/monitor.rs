@@ -1,6 +1,8 @@
 //! The task that checks the database every second, on a connection of its own. It begins and ends outages, and keeps
 //! the status and the metrics. It alone decides which copy of the store the node uses.
 //!
+//! Providers charge for traffic, so a check asks for a digest of the state, and for the details only if that changes.
+//!
 //! During an outage no other task connects. A commit that waits for a standby keeps its server process even after its
 //! socket is closed, so writes stay refused until that wait has ended: they would use up `max_connections`.
 
@@ -24,6 +26,9 @@ use waystation_platform::backoff::Backoff;
 
 /// The time between two checks, unless a statement fails.
 const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The details are read at least this often, because they may have changed briefly just while they were read.
+const DETAILS_INTERVAL: Duration = Duration::from_secs(120);
 
 /// The least time between two checks.
 const MIN_INTERVAL: Duration = Duration::from_millis(50);
@@ -91,7 +96,7 @@ impl Monitor {
             tokio::select! {
                 () = waiting => {}
                 // `shared` holds the sender, so this is no error.
-                _ = self.neighbours.changed() => {}
+                _ = self.neighbours.changed() => *self.shared.digest.lock() = None,
             }
             let begun = Instant::now();
             match self.check().await {
@@ -113,8 +118,20 @@ impl Monitor {
     async fn check(&mut self) -> Result<Report, Failure> {
         let shared = self.shared.clone();
         let (target, own) = (&shared.target, shared.copy.lock().0.clone());
+        let mut digest = None;
         let (server, mut found) = match self.server.take() {
             Some(server) => {
+                let summary = target.summary(&server.connection).await?;
+                shared.health.pulse.answered();
+                if let Some((new, report)) =
+                    summary.and_then(|row| Report::read_summary(&row, self.status.borrow().durability))
+                {
+                    if shared.digest.lock().is_some_and(|(old, at)| old == new && at.elapsed() < DETAILS_INTERVAL) {
+                        self.server = Some(server);
+                        return Ok(report);
+                    }
+                    digest = Some((new, Instant::now()));
+                }
                 let found = target.look(&server.connection, Some(&own)).await?;
                 shared.health.pulse.answered();
                 self.choice.set_neighbours(self.neighbours.borrow_and_update().clone(), &own);
@@ -135,6 +152,8 @@ impl Monitor {
         };
         target.check_schema(&found)?;
         let report = target.report(&server.connection).await?;
+        // A record that is due may fail to be written, so the next check must read it again.
+        *shared.digest.lock() = digest.filter(|_| self.choice.record_for(&found).is_none());
         self.record(&server, &mut found).await?;
         if !found.instance.is(&own) {
             let (host, timeline) = (&server.endpoint, found.instance.timeline);
@@ -169,13 +188,14 @@ impl Monitor {
     fn apply(&mut self, report: Report) {
         let Shared { health, metrics, .. } = &*self.shared;
         health.set_clock(report.clock);
+        let wrong_clock = report.is_clock_wrong().then(Failure::clock);
         metrics.dead_rows.set(report.dead_rows);
         metrics.oldest_snapshot_seconds.set(self.oldest_snapshot.observe(report.oldest_snapshot).as_secs() as i64);
         let is_stalled = self.oldest_unconfirmed.observe(report.oldest_unconfirmed) >= MAX_UNCONFIRMED;
         if self.status.borrow().durability != report.durability {
             self.show_durability(report.durability);
         }
-        match report.is_clock_wrong.then(Failure::clock).or_else(|| is_stalled.then(Failure::stalled)) {
+        match wrong_clock.or_else(|| is_stalled.then(Failure::stalled)) {
             Some(cause) => self.begin_outage(Outage { cause, wait_until: Instant::now() }),
             None => self.end_outage(),
         }

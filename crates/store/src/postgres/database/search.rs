@@ -51,7 +51,7 @@ pub(super) async fn find_or_create_store(
     // Another node may have created the store at the same moment, so the store is checked again.
     choice.judge(&found, &server.endpoint)?;
     let report = target.report(connection).await?;
-    if report.is_clock_wrong {
+    if report.is_clock_wrong() {
         return Err(Failure::clock());
     }
     if choice.own_fingerprint_if_foreign(&found).is_some() {

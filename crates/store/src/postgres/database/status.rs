@@ -63,8 +63,6 @@ pub struct PostgresStatus {
 /// The answers of `sql/checks/server.sql` and `sessions.sql`.
 pub(super) struct Report {
     pub(super) clock: Millis,
-    /// Whether that clock and this machine's differ by too much.
-    pub(super) is_clock_wrong: bool,
     pub(super) durability: Durability,
     pub(super) dead_rows: i64,
     /// The oldest transaction whose deleted rows vacuum must keep.
@@ -74,6 +72,19 @@ pub(super) struct Report {
 }
 
 impl Report {
+    /// Whether the server's clock and this machine's differ by too much.
+    pub(super) fn is_clock_wrong(&self) -> bool {
+        is_doubtful(time::now(), [self.clock])
+    }
+
+    /// Reads the answer of `summary.sql`: a digest, and the report that holds if the digest has not changed.
+    pub(super) fn read_summary(row: &Row, durability: Durability) -> Option<(i32, Self)> {
+        let (digest, clock, dead_rows, snapshot, unconfirmed) = serde_json::from_str(row.try_get(0).ok()?).ok()?;
+        let [oldest_snapshot, oldest_unconfirmed] =
+            [snapshot, unconfirmed].map(|id: Option<u32>| Some(id?.to_string()));
+        Some((digest, Self { clock: Millis(clock), durability, dead_rows, oldest_snapshot, oldest_unconfirmed }))
+    }
+
     /// Reads it; fails if nothing can be written on this server.
     pub(super) fn read(row: &Row, sessions: Option<&Row>) -> Result<Self, Failure> {
         if row.try_get("is_read_only")? {
@@ -87,10 +98,11 @@ impl Report {
         }
         let clock = Millis(u64::try_from(row.try_get::<_, i64>("clock")?).unwrap_or_default());
         let shows = |column| sessions.map_or(Ok(false), |sessions| sessions.try_get::<_, bool>(column));
-        let durability = if !row.try_get::<_, bool>("syncs")? {
-            Durability::None
-        } else if row.try_get("waits")? && !shows("subscriber_confirms")? {
+        // A standby that confirms outranks `fsync`, which Neon turns off because its storage acts as that standby.
+        let durability = if row.try_get("waits")? && !shows("subscriber_confirms")? {
             Durability::Synchronous
+        } else if !row.try_get::<_, bool>("syncs")? {
+            Durability::None
         } else if shows("has_standby")? {
             Durability::Asynchronous
         } else {
@@ -98,7 +110,6 @@ impl Report {
         };
         Ok(Self {
             clock,
-            is_clock_wrong: is_doubtful(time::now(), [clock]),
             durability,
             dead_rows: row.try_get("dead_rows")?,
             oldest_snapshot: sessions.unwrap_or(row).try_get("oldest_snapshot")?,

@@ -28,6 +28,7 @@ const MIGRATION_TIMEOUT: Duration = Duration::from_secs(60);
 const COPY: &str = include_str!("../sql/checks/copy.sql");
 const SERVER: &str = include_str!("../sql/checks/server.sql");
 const SESSIONS: &str = include_str!("../sql/checks/sessions.sql");
+const SUMMARY: &str = include_str!("../sql/checks/summary.sql");
 const SYSTEM: &str = "SELECT system_identifier FROM pg_control_system()";
 
 /// The name of a file of the log begins with its timeline. The control file has that only after the next checkpoint.
@@ -187,6 +188,15 @@ impl Target {
             }
         }
         Report::read(&server, sessions.as_ref())
+    }
+
+    /// Runs all checks in one statement. Returns `None` if the server refuses it; the single checks then say why.
+    pub(super) async fn summary(&self, connection: &Connection) -> Result<Option<Row>, Failure> {
+        let sessions = if self.hides_sessions.load(Ordering::Relaxed) { "SELECT" } else { SESSIONS };
+        let copy = COPY.replace("$1", &format!("'{OWNER_KEY}'"));
+        let server = SERVER.replace("$1", &format!("ARRAY['{}']", TABLES.join("','")));
+        let sql = SUMMARY.replace("{copy}", &copy).replace("{server}", &server).replace("{sessions}", sessions);
+        self.row_if_allowed(connection, &sql).await
     }
 
     async fn row(

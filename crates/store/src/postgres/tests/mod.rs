@@ -3,6 +3,7 @@
 mod costs;
 mod entries;
 mod outages;
+mod rented;
 mod schemas;
 mod standbys;
 mod supervision;

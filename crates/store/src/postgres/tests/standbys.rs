@@ -132,4 +132,7 @@ async fn the_durability_in_effect_is_shown_and_each_risk_is_logged() {
     admin.set("fsync", "off").await;
     becomes(Durability::None).await;
     assert_eq!(["no standby", "a failover can lose", "fsync is off"].map(|risk| log.lines_with(risk)), [1, 2, 1]);
+    // These are the settings of Neon.
+    admin.set("synchronous_commit", "on").await;
+    becomes(Durability::Synchronous).await;
 }
