@@ -256,7 +256,7 @@ pub(crate) mod tests {
     pub fn failing() -> Dialer {
         let relay = Relay {
             urls: vec!["ws://localhost".parse().unwrap()],
-            outbound: Outbound::direct(waystation_outbound::public_roots()),
+            outbound: Outbound::direct(waystation_outbound::public_roots(&Default::default())),
             token: Box::new(|| Err("no token".to_owned())),
             is_token_renewed: false,
             retry_for: RETRY_FOR,

@@ -175,7 +175,7 @@ mod tests {
     async fn a_session_fails_when_its_heartbeat_stays_unanswered() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("ws://{}", listener.local_addr().unwrap()).parse().unwrap();
-        let access = Access { outbound: Outbound::direct(public_roots()), authorization: None };
+        let access = Access { outbound: Outbound::direct(public_roots(&Default::default())), authorization: None };
         let accept = async { tokio_tungstenite::accept_async(listener.accept().await.unwrap().0).await.unwrap() };
         let (client, _frozen) = tokio::join!(MailboxClient::open(&url, ConnectOptions::BUSY, &access), accept);
 

@@ -55,10 +55,12 @@ pub struct Access {
     pub authorization: Option<HeaderValue>,
 }
 
-/// The default trusts the public certificate authorities, and has neither a proxy nor a token.
+/// The default trusts the public authorities and the machine's, and has neither a proxy nor a token.
 impl Default for Access {
     fn default() -> Self {
-        static PUBLIC: LazyLock<Outbound> = LazyLock::new(|| Outbound::direct(waystation_outbound::public_roots()));
+        static PUBLIC: LazyLock<Outbound> = LazyLock::new(|| {
+            Outbound::direct(waystation_outbound::public_roots(&waystation_platform::process_environment()))
+        });
         Self { outbound: PUBLIC.clone(), authorization: None }
     }
 }

@@ -11,9 +11,9 @@ use super::table::OUTBOUND_CA_FILE;
 use super::values::Values;
 use waystation_outbound::{Proxy, add_roots, public_roots};
 
-/// Reads the authorities: Mozilla's root programme, and every certificate in the PEM file `RELAY_OUTBOUND_CA_FILE`.
-pub(super) fn roots(values: &Values) -> Result<Arc<RootCertStore>, ConfigError> {
-    let mut roots = public_roots();
+/// Reads the authorities: the public ones, the machine's, and those in the PEM file `RELAY_OUTBOUND_CA_FILE`.
+pub(super) fn roots(values: &Values, sources: &Sources) -> Result<Arc<RootCertStore>, ConfigError> {
+    let mut roots = public_roots(&sources.environment);
     if let Some(path) = values.optional(&OUTBOUND_CA_FILE, parse::path)? {
         add_roots(&mut roots, &path).map_err(|reason| ConfigError::named_file(OUTBOUND_CA_FILE.name, &path, reason))?;
     }

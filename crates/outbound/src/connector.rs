@@ -6,12 +6,12 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use http::Uri;
+use http::{StatusCode, Uri};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder, MaybeHttpsStream};
 use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tower::{BoxError, Service, ServiceExt};
 
@@ -20,6 +20,9 @@ use super::resolver::{Forbidden, Resolver, literal};
 
 /// Most addresses of one host to which a tunnel through the proxy is attempted.
 const MAX_TUNNELS: usize = 4;
+
+/// Longest head of a proxy's answer, in bytes.
+const MAX_HEAD_BYTES: usize = 8192;
 
 /// A TCP connection, with TLS if it leads to an `https` proxy.
 type Stream = MaybeHttpsStream<TokioIo<TcpStream>>;
@@ -77,27 +80,40 @@ impl Connector {
 
     /// Opens a `CONNECT` tunnel through the proxy.
     async fn through(&self, proxy: &Proxy, url: &Uri) -> Result<Stream, BoxError> {
-        let mut tunnel = Tunnel::new(proxy.uri.clone(), self.with_tls(self.tcp(HttpConnector::new())));
-        if let Some(authorization) = &proxy.authorization {
-            tunnel = tunnel.with_auth(authorization.clone());
-        }
-        let host = url.host().unwrap_or_default();
+        let (host, port) = (url.host().unwrap_or_default(), url.port_u16().unwrap_or(443));
         if self.resolver.trusts(host) {
-            return Ok(tunnel.oneshot(url.clone()).await?);
+            return self.tunnel(proxy, &format!("{host}:{port}")).await;
         }
         // Give the proxy checked addresses and not the name, which it might resolve to a private address.
         let mut addresses = self.resolver.resolve(host).await?;
         addresses.sort_by_key(SocketAddr::is_ipv6);
         let mut last_error = BoxError::from(Forbidden);
         for mut address in addresses.into_iter().take(MAX_TUNNELS) {
-            address.set_port(url.port_u16().unwrap_or(443));
-            let target: Uri = format!("https://{address}").parse()?;
-            match tunnel.clone().oneshot(target).await {
+            address.set_port(port);
+            match self.tunnel(proxy, &address.to_string()).await {
                 Ok(stream) => return Ok(stream),
-                Err(error) => last_error = error.into(),
+                Err(error) => last_error = error,
             }
         }
         Err(last_error)
+    }
+
+    /// Asks for one tunnel. hyper-util's `Tunnel` would hide the status of a refusal.
+    async fn tunnel(&self, proxy: &Proxy, target: &str) -> Result<Stream, BoxError> {
+        let mut stream = TokioIo::new(self.with_tls(self.tcp(HttpConnector::new())).oneshot(proxy.uri.clone()).await?);
+        let login = proxy.authorization.iter().flat_map(|value| value.to_str());
+        let login: String = login.flat_map(|value| ["Proxy-Authorization: ", value, "\r\n"]).collect();
+        stream.write_all(format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n{login}\r\n").as_bytes()).await?;
+        stream.flush().await?;
+        let mut head = Vec::new();
+        while !head.ends_with(b"\n\r\n") && !head.ends_with(b"\n\n") && head.len() < MAX_HEAD_BYTES {
+            head.push(stream.read_u8().await?);
+        }
+        match head.strip_prefix(b"HTTP/1.").and_then(|rest| StatusCode::from_bytes(rest.get(2..5)?).ok()) {
+            Some(status) if !status.is_success() => Err(format!("the proxy answers {status}").into()),
+            Some(_) if head.len() < MAX_HEAD_BYTES => Ok(stream.into_inner()),
+            _ => Err("the proxy's answer is too long, or not HTTP".into()),
+        }
     }
 
     fn tcp<R>(&self, mut http: HttpConnector<R>) -> HttpConnector<R> {

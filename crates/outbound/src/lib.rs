@@ -5,18 +5,18 @@
 //! | `connector` | connects directly or through the proxy |
 //! | `proxy` | `HTTPS_PROXY` and `NO_PROXY` |
 //! | `resolver` | the addresses that a client may call |
-//! | `verifier` | the certificates that are trusted |
+//! | `roots`, `verifier` | the authorities and certificates that are trusted |
 
 mod connector;
 mod proxy;
 mod resolver;
+mod roots;
 mod verifier;
 
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::ffi::OsString;
 use std::fmt::Debug;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,18 +36,13 @@ use tower::{BoxError, ServiceExt};
 use connector::{Connector, beneath};
 pub use proxy::Proxy;
 pub use resolver::{Forbidden, Resolver, is_in_domain, is_loopback};
+pub use roots::{add_roots, public_roots, system_roots};
 use verifier::Verifier;
-use waystation_crypto::pem;
 use waystation_domain::causes::with_causes;
 use waystation_domain::clock::Millis;
-use waystation_platform::file;
 
 /// The relay's `User-Agent`. The firewalls of some providers refuse a request without this header.
 pub const USER_AGENT: &str = concat!("waystation/", env!("CARGO_PKG_VERSION"));
-
-/// Limit of the size of the operator's bundle, in bytes. The public authorities take a quarter of that, so a longer
-/// file was named by mistake.
-const MAX_BUNDLE_BYTES: u64 = 1024 * 1024;
 
 /// An HTTP client. Clones share its connections. It follows no redirects.
 #[derive(Debug, Clone)]
@@ -157,24 +152,6 @@ impl Outbound {
     }
 }
 
-/// Returns the certificate authorities of Mozilla's root programme.
-#[must_use]
-pub fn public_roots() -> RootCertStore {
-    RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() }
-}
-
-/// Adds the certificate authorities in the PEM file `bundle` to `roots`.
-///
-/// # Errors
-/// A description of why the file cannot be used.
-pub fn add_roots(roots: &mut RootCertStore, bundle: &Path) -> Result<(), String> {
-    let bundle = file::read(bundle, MAX_BUNDLE_BYTES)?;
-    for (index, certificate) in pem::certificates(&bundle)?.into_iter().enumerate() {
-        roots.add(certificate).map_err(|error| format!("certificate {} cannot be used: {error}", index + 1))?;
-    }
-    Ok(())
-}
-
 /// Returns the TLS settings for calls to servers whose certificates come from `roots`.
 fn tls(roots: Arc<RootCertStore>) -> Result<ClientConfig, rustls::Error> {
     let provider = Arc::new(aws_lc_rs::default_provider());
@@ -213,6 +190,27 @@ impl OutboundError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn the_refusal_of_a_proxy_is_reported_with_its_status() {
+        let proxy = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = proxy.local_addr().unwrap().to_string();
+        let outbound = Outbound::new(RootCertStore::empty().into(), &[("HTTPS_PROXY".into(), address.into())].into());
+        // The direct attempt that follows fails, because this port does not listen.
+        let closed = tokio::net::TcpSocket::new_v4().unwrap();
+        closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let (target, long) = (closed.local_addr().unwrap().to_string(), "200 ".repeat(3000));
+        for (status, expected) in [("403 No", "answers 403 Forbidden"), ("407", "407 Proxy Auth"), (&long, "too long")]
+        {
+            let answer = async {
+                let (mut stream, head) = (proxy.accept().await.unwrap().0, format!("HTTP/1.1 {status}\r\n\r\n"));
+                tokio::io::copy(&mut head.as_bytes(), &mut stream).await.unwrap();
+                stream
+            };
+            let (called, _stream) = tokio::join!(outbound.connect_tls(&target, Duration::from_secs(60)), answer);
+            assert!(called.unwrap_err().to_string().contains(expected), "{expected}");
+        }
+    }
 
     #[test]
     fn retry_after_is_seconds_or_a_date() {

@@ -179,7 +179,7 @@ impl RelayArgs {
                 "HTTPS_PROXY is no http:// or https:// URL; to connect directly, unset it or list the relay in NO_PROXY"
             )));
         }
-        let mut roots = public_roots();
+        let mut roots = public_roots(&environment.variables);
         if let Some(ca) = self.ca.filter(|path| !path.as_os_str().is_empty()) {
             add_roots(&mut roots, &ca).map_err(|reason| {
                 anyhow!("cannot use {} as certificate authorities: {reason}", shown_path(&ca).display())

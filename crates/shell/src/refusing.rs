@@ -107,7 +107,7 @@ pub(crate) mod tests {
     pub fn idle_dialer() -> Dialer {
         let relay = Relay {
             urls: vec!["ws://localhost".parse().unwrap()],
-            outbound: Outbound::direct(public_roots()),
+            outbound: Outbound::direct(public_roots(&Default::default())),
             token: Box::new(|| Ok(None)),
             is_token_renewed: false,
             retry_for: Duration::ZERO,

@@ -108,9 +108,17 @@ async fn a_new_key_is_fetched_for_its_first_tokens_and_made_up_ids_do_not_hammer
     });
     let (begun, new) = (Instant::now(), token_of(2));
     assert_eq!(join_all((0..20).map(|_| verdict(node.public, &new))).await, ["Stored"; 20]);
-    for number in 3..=200 {
-        assert_eq!(verdict(node.public, &token_of(number)).await, "token_unknown_key");
+    let mut refused = 0;
+    for number in 3..=100 {
+        let old = signed_by(
+            number,
+            Some(number.to_string()),
+            json!({"iat": waystation::platform::time::now().0 / 1000 - 120}),
+        );
+        assert_eq!(verdict(node.public, &old).await, "token_unknown_key");
+        refused += u64::from(verdict(node.public, &token_of(number)).await != "keys_unavailable");
     }
+    assert!(refused <= begun.elapsed().as_secs() / 10, "a recent token is refused only after a fetch");
     assert!(count(&node.node().metrics.edge.key_fetches, "ok") <= 2 + begun.elapsed().as_secs() / 10);
 }
 
@@ -136,4 +144,19 @@ async fn a_key_server_that_fails_is_a_problem_and_the_last_good_set_stays() {
 async fn a_node_whose_key_server_never_answers_admits_nobody() {
     let (node, _silent) = node_with_key_server().await;
     assert_eq!(verdict(node.public, &token_of(1)).await, "keys_unavailable");
+}
+
+#[tokio::test]
+async fn the_authorities_of_the_machine_count_even_among_unusable_ones() {
+    let (authority, folder) = (Authority::new(), tempfile::tempdir().unwrap());
+    let mut server = HttpsServer::start(&authority, "127.0.0.1").await;
+    let (url, folder) = (server.url("/keys"), folder.path().display());
+    let (file, folders) = (format!("{folder}/1a2b3c4d.0"), format!("{folder}/absent:{folder}"));
+    fs::write(&file, format!("-----BEGIN CERTIFICATE-----\n?\n-----END CERTIFICATE-----\n{}", authority.pem()))
+        .unwrap();
+    for variable in [("SSL_CERT_FILE", &*file), ("SSL_CERT_DIR", &folders)] {
+        let node = TestNode::start(&[("RELAY_AUTH_JWKS", &url), variable, AUDIENCE]).await;
+        server.next().await.answer(200, &[], jwk_set(&[1]));
+        assert_eq!(verdict(node.public, &token_of(1)).await, "Stored");
+    }
 }

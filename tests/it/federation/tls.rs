@@ -104,14 +104,16 @@ async fn nodes_of_a_cluster_that_had_a_shared_secret_give_up_their_ids_for_that_
 }
 
 #[tokio::test]
-async fn a_certificate_of_another_authority_is_refused_by_both_sides() {
+async fn a_certificate_of_another_authority_is_refused_by_both_sides_even_if_the_machine_trusts_it() {
     let (ours, theirs) = (Authority::new(), Authority::new());
+    let file = theirs.file();
+    let machine = [("SSL_CERT_FILE", file.as_str())];
     let stranger = TlsFiles::with(&theirs.certify_until(&[CALLER], 2199), &ours.pem());
-    let good = called(&TlsFiles::new(&ours, &["called"]), &[]).await;
+    let good = called(&TlsFiles::new(&ours, &["called"]), &machine).await;
     is_refused(&good.node, "unknown_authority", &caller(&good, &stranger).await).await;
 
     let strange = called(&TlsFiles::with(&theirs.certify_until(&["called"], 2199), &ours.pem()), &[]).await;
-    let caller = caller(&strange, &TlsFiles::new(&ours, &[CALLER])).await;
+    let caller = node("eu", "127.0.0.1:0", &strange.url, &TlsFiles::new(&ours, &[CALLER]), &machine).await;
     is_refused(&caller, "unknown_authority", &caller).await;
 }
 

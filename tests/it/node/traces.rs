@@ -123,7 +123,7 @@ async fn traced(endpoint: &str, trusted: &str) -> Process {
     let settings = [
         ("RELAY_OTLP_ENDPOINT", endpoint),
         ("RELAY_TRACE_SAMPLE_RATIO", "1"),
-        ("RELAY_OUTBOUND_CA_FILE", trusted),
+        ("SSL_CERT_FILE", trusted),
         ("RELAY_LOG_LEVEL", "warn"),
         ("OTEL_BSP_SCHEDULE_DELAY", "10"),
     ];

@@ -24,6 +24,8 @@ async fn tls_needs_a_trusted_certificate_and_passes_a_proxy() {
     shell.fails(&format!("{SEND} --url wss://{}", node.public), 1, "for a port without TLS").await;
     shell.fails(&format!("{SEND} --ca bob.key"), 1, "holds no certificate").await;
     shell.succeeds(&format!("{SEND} --ca {}", files.path("ca.pem"))).await;
+    let ca = files.path("ca.pem");
+    shell.succeeds(&format!("SSL_CERT_FILE={ca} waystation receive --key alice.key")).await;
 
     let socks = format!("export HTTPS_PROXY=socks5h://127.0.0.1:1 WAYSTATION_CA_FILE={};", files.path("ca.pem"));
     shell.fails(&format!("{socks} {SEND}"), 64, "HTTPS_PROXY is no http://").await;

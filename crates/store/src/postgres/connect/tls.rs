@@ -1,6 +1,6 @@
 //! Configures TLS from the files that a URL names.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use rustls::client::Resumption;
@@ -16,9 +16,8 @@ use super::error::ConnectError;
 use super::verifier::{Trust, Verifier};
 use waystation_config::postgres_url::{Roots, SslMode, Tls};
 use waystation_crypto::pem;
-use waystation_outbound::public_roots;
-use waystation_platform::CA_BUNDLES;
-use waystation_platform::file;
+use waystation_outbound::{public_roots, system_roots};
+use waystation_platform::{file, process_environment};
 
 /// Limit of the size of a file, in bytes. All public authorities together take a quarter of that.
 const MAX_FILE_BYTES: u64 = 1 << 20;
@@ -34,7 +33,7 @@ pub(super) fn client_config(tls: &Tls) -> Result<Option<ClientConfig>, ConnectEr
     let provider = Arc::new(aws_lc_rs::default_provider());
     let trust = match &tls.roots {
         None => None,
-        Some(Roots::System) => Some(system_roots()?),
+        Some(Roots::System) => Some(system_trust()?),
         Some(Roots::File(path)) => Some(own_roots(path)?),
     };
     let verifier = Verifier::new(trust, tls.mode == SslMode::VerifyFull, provider.signature_verification_algorithms);
@@ -71,11 +70,13 @@ fn own_roots(path: &Path) -> Result<Trust, ConnectError> {
 }
 
 /// Reads the authorities where OpenSSL finds them. A system without any gets those of Mozilla's root programme.
-fn system_roots() -> Result<Trust, ConnectError> {
-    let named = std::env::var_os("SSL_CERT_FILE").filter(|path| !path.is_empty()).map(PathBuf::from);
-    let roots = match named.or_else(|| CA_BUNDLES.iter().map(PathBuf::from).find(|path| path.exists())) {
-        Some(path) => own_roots(&path)?.roots,
-        None => public_roots(),
+fn system_trust() -> Result<Trust, ConnectError> {
+    let environment = process_environment();
+    let roots = match (system_roots(&environment), environment.get("SSL_CERT_FILE")) {
+        (roots, _) if !roots.is_empty() => roots,
+        // The variable may be meant to narrow the trust, so this reports why its file is unusable.
+        (_, Some(path)) if !path.is_empty() => own_roots(path.as_ref())?.roots,
+        _ => public_roots(&environment),
     };
     Ok(Trust { roots, own: Vec::new() })
 }

@@ -1,0 +1,71 @@
+//! The certificate authorities for outgoing calls. Links and the admin port have their own, and never use these.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::Path;
+use std::sync::LazyLock;
+
+use rustls::RootCertStore;
+
+use waystation_crypto::pem;
+use waystation_platform::{CA_BUNDLES, file};
+
+/// Limit of the size of the operator's bundle, in bytes. The public authorities take a quarter of that, so a longer
+/// file was named by mistake.
+const MAX_BUNDLE_BYTES: u64 = 1024 * 1024;
+
+/// Returns the authorities of Mozilla's root programme, of the system, and of `SSL_CERT_FILE` and `SSL_CERT_DIR`.
+#[must_use]
+pub fn public_roots(environment: &BTreeMap<String, OsString>) -> RootCertStore {
+    static SYSTEM: LazyLock<RootCertStore> = LazyLock::new(|| system_roots(&BTreeMap::new()));
+    let mut roots = [webpki_roots::TLS_SERVER_ROOTS, &SYSTEM.roots].concat();
+    if environment.keys().any(|name| name.starts_with("SSL_CERT_")) {
+        roots.extend(system_roots(environment).roots);
+    }
+    // A directory has no order, and ACME takes a fingerprint of this list.
+    roots.sort_by(|a, b| a.subject_public_key_info.cmp(&b.subject_public_key_info));
+    roots.dedup();
+    RootCertStore { roots }
+}
+
+/// Reads `SSL_CERT_FILE` or else the system's bundle, and the directories in `SSL_CERT_DIR`. Unusable files and
+/// certificates are skipped, because they are meant for all programs on the machine.
+#[must_use]
+pub fn system_roots(environment: &BTreeMap<String, OsString>) -> RootCertStore {
+    let named = |name: &str| environment.get(name).filter(|value| !value.is_empty()).map(Path::new);
+    let bundle = named("SSL_CERT_FILE").or_else(|| CA_BUNDLES.iter().map(Path::new).find(|path| path.exists()));
+    let directories = named("SSL_CERT_DIR").into_iter().flat_map(std::env::split_paths).flat_map(std::fs::read_dir);
+    let files = directories.flatten().flatten().map(|entry| entry.path()).filter(|path| path.is_file());
+    let mut roots = RootCertStore::empty();
+    for bytes in files.chain(bundle.map(Path::to_owned)).flat_map(|path| file::read(&path, 8 * MAX_BUNDLE_BYTES)) {
+        for one in String::from_utf8_lossy(&bytes).split_inclusive("-----END CERTIFICATE-----") {
+            roots.add_parsable_certificates(pem::certificates(one.as_bytes()).unwrap_or_default());
+        }
+    }
+    roots
+}
+
+/// Adds the certificate authorities in the PEM file `bundle` to `roots`.
+///
+/// # Errors
+/// A description of why the file cannot be used.
+pub fn add_roots(roots: &mut RootCertStore, bundle: &Path) -> Result<(), String> {
+    let bundle = file::read(bundle, MAX_BUNDLE_BYTES)?;
+    for (index, certificate) in pem::certificates(&bundle)?.into_iter().enumerate() {
+        roots.add(certificate).map_err(|error| format!("certificate {} cannot be used: {error}", index + 1))?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_variables_add_to_the_authorities_of_the_system_and_of_mozilla() {
+        let system = system_roots(&BTreeMap::new());
+        let all = public_roots(&["SSL_CERT_FILE", "SSL_CERT_DIR"].map(|name| (name.into(), "/dev/null".into())).into());
+        assert_eq!(system.is_empty(), !CA_BUNDLES.iter().any(|path| Path::new(path).exists()));
+        assert!(system.roots.iter().chain(webpki_roots::TLS_SERVER_ROOTS).all(|root| all.roots.contains(root)));
+    }
+}
