@@ -77,6 +77,7 @@ pub fn files(config: &Config) -> Vec<File> {
     if let Some(token) = &config.admin.secondary_token {
         watch(Arc::new(token.clone()), None);
     }
+    config.admin_roles.iter().for_each(|roles| watch(Arc::new(roles.clone()), None));
     let secrets = [&config.metrics.token, &config.turn.secret, &config.gif.key];
     let of_tokens = config.auth.iter().flat_map(|auth| [&auth.secret, &auth.secondary_secret]);
     for file in secrets.into_iter().chain(of_tokens).flatten().filter_map(Secret::file) {

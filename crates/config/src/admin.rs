@@ -45,7 +45,7 @@ impl AdminConfig {
         let backups = backups(values);
         match (listen, token, secondary_token, tls, backups) {
             (Ok(listen), Ok(token), Ok(secondary_token), Ok((tls, mutual)), Ok(backups)) => {
-                let proven = token.is_some() || mutual;
+                let proven = token.is_some() || mutual || values.is_given(&table::ADMIN_ROLES_FILE);
                 if !proven && !listen.ip().is_loopback() {
                     return Err(vec![ConfigError::NeedsAdminProof]);
                 }
@@ -147,6 +147,7 @@ mod tests {
         assert!(errors(&[ELSEWHERE, tls[0], tls[1]]).contains("RELAY_ADMIN_TOKEN_FILE"), "anybody may use that");
         Config::from_pairs([ELSEWHERE, tls[0], tls[1], ("RELAY_ADMIN_TLS_CA", cert.as_str())]).unwrap();
         let token = tempfile::NamedTempFile::new().unwrap();
+        Config::from_pairs([ELSEWHERE, ("RELAY_ADMIN_ROLES_FILE", token.path().to_str().unwrap())]).unwrap();
         std::fs::write(token.path(), "0123456789abcdef\n").unwrap();
         let token = ("RELAY_ADMIN_TOKEN_FILE", token.path().to_str().unwrap());
         let config = Config::from_pairs([ELSEWHERE, token]).unwrap();

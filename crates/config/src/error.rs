@@ -201,7 +201,8 @@ pub enum ConfigError {
     /// The admin port is reachable from other machines without authentication.
     #[error(
         "RELAY_ADMIN_ADDR must be a loopback address such as 127.0.0.1 unless the port is protected: set \
-         RELAY_ADMIN_TOKEN_FILE, or all of RELAY_ADMIN_TLS_CERT, RELAY_ADMIN_TLS_KEY and RELAY_ADMIN_TLS_CA"
+         RELAY_ADMIN_TOKEN_FILE, RELAY_ADMIN_ROLES_FILE, or all of RELAY_ADMIN_TLS_CERT, RELAY_ADMIN_TLS_KEY and \
+         RELAY_ADMIN_TLS_CA"
     )]
     NeedsAdminProof,
     /// Only some of the TLS settings of the admin port are set.

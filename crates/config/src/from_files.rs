@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use rustls::RootCertStore;
 
+use super::admin_roles::{self, AdminGrant};
 use super::secondary::Secondary;
 use super::values::Values;
 use super::{
@@ -12,6 +13,7 @@ use super::{
     table,
 };
 use waystation_security::peer_key::PeerKey;
+use waystation_security::reload::Reloaded;
 
 /// Parts of the configuration that may be read from files.
 pub(super) struct FromFiles {
@@ -20,6 +22,7 @@ pub(super) struct FromFiles {
     pub federation_auth: FederationAuth,
     pub roots: Arc<RootCertStore>,
     pub admin: AdminConfig,
+    pub admin_roles: Option<Reloaded<Vec<AdminGrant>>>,
     pub auth: Option<AuthConfig>,
     pub tls: Option<TlsConfig>,
     pub push_access_token: Option<Secret>,
@@ -46,7 +49,7 @@ impl FromFiles {
         let push_access_token = keep(push_access_token, errors);
         let secondary = keep(Secondary::read(values), errors);
         let cluster_secret = keep(cluster_secret, errors);
-        let roots = keep(outbound::roots(values), errors);
+        let roots = keep(outbound::roots(values, sources), errors);
         let p2p_key = keep(p2p::key(values), errors);
         let reservation_peers = keep(ReservationPeers::read(values), errors);
         let gif = keep(GifConfig::read(values), errors);
@@ -56,6 +59,7 @@ impl FromFiles {
         let noise = keep(NoiseConfig::read(values), errors);
         let federation_auth = keep(FederationAuth::read(values), errors);
         let admin = keep(AdminConfig::read(values), errors);
+        let admin_roles = keep(admin_roles::read(values), errors);
         let auth = keep(AuthConfig::read(values), errors);
         let tls = keep(TlsConfig::read(values), errors);
         let postgres = keep(PostgresConfig::read(values, sources), errors);
@@ -65,6 +69,7 @@ impl FromFiles {
             federation_auth: federation_auth?,
             roots: roots?,
             admin: admin?,
+            admin_roles: admin_roles?,
             auth: auth?,
             tls: tls?,
             push_access_token: push_access_token?,

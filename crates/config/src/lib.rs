@@ -20,6 +20,7 @@
 //! ```
 
 mod admin;
+mod admin_roles;
 mod as_given;
 mod auth;
 mod auth_values;
@@ -75,6 +76,7 @@ use ipnet::IpNet;
 use rustls::RootCertStore;
 
 pub use admin::AdminConfig;
+pub use admin_roles::AdminGrant;
 #[doc(hidden)]
 pub use as_given::ExplainedErrors;
 pub use auth::AuthConfig;
@@ -106,6 +108,7 @@ pub use sources::{FILE_VARIABLE, Sources};
 pub use spelling::log_filter;
 pub use table::gif::GifConfig;
 pub use table::gossip::GossipConfig;
+pub use table::kubernetes::KubernetesConfig;
 pub use table::limits::Limits;
 pub use table::mailbox::{MailboxConfig, NoiseConfig};
 pub use table::memory::MemoryConfig;
@@ -127,6 +130,7 @@ use values::Values;
 use waystation_outbound::Outbound;
 use waystation_security::peer_key::PeerKey;
 use waystation_security::proxy_protocol::Policies;
+use waystation_security::reload::Reloaded;
 
 /// All settings, complete and checked.
 #[derive(Debug, Clone)]
@@ -153,6 +157,8 @@ pub struct Config {
     pub metrics: MetricsConfig,
     /// The admin port.
     pub admin: AdminConfig,
+    /// The roles of named callers of the admin port; `None`: every accepted caller is an operator.
+    pub admin_roles: Option<Reloaded<Vec<AdminGrant>>>,
     /// The export of traces.
     pub trace: TraceConfig,
     /// The certificate authorities that all outgoing TLS calls trust: push notifications, GIF search, traces and ACME.
@@ -175,6 +181,8 @@ pub struct Config {
     pub drain_timeout: Duration,
     /// Time for which a node that an operator drains is not ready, and still serves.
     pub drain_delay: Duration,
+    /// The evacuation of a pod that is removed.
+    pub kubernetes: KubernetesConfig,
     /// Proxies that are trusted to report the client's address.
     pub trusted_proxies: Vec<IpNet>,
     /// How each port treats the PROXY protocol on connections of trusted proxies.
@@ -329,7 +337,7 @@ impl Config {
         let values = values_of(sources, &Vec::from_iter(names.chain([table::OUTBOUND_CA_FILE.name])))?;
         let explain = |error| ExplainedErrors::new(vec![error], &values);
         let auth = AuthConfig::read(&values).map_err(explain)?;
-        Ok((auth, Outbound::new(outbound::roots(&values).map_err(explain)?, &sources.environment)))
+        Ok((auth, Outbound::new(outbound::roots(&values, sources).map_err(explain)?, &sources.environment)))
     }
 
     /// Loads the defaults with `pairs` as the environment and no file, for tests and demonstrations.
@@ -397,6 +405,7 @@ impl Config {
             log: LogConfig::read(values)?,
             trace: TraceConfig::read(values, &Telemetry::of(&sources.environment))?,
             admin: from_files.admin,
+            admin_roles: from_files.admin_roles,
             outbound_roots: from_files.roots,
             limits: Limits::read(values)?,
             max_attachment_bytes: typed::Typed::read(values, &table::MAX_ATTACHMENT_BYTES)?,
@@ -407,6 +416,7 @@ impl Config {
             auth: from_files.auth,
             drain_timeout: values.duration(&table::DRAIN_TIMEOUT_SECS)?,
             drain_delay: values.duration(&table::DRAIN_DELAY_SECS)?,
+            kubernetes: KubernetesConfig::read(values)?,
             trusted_proxies: values.optional(&table::TRUSTED_PROXIES, parse::networks)?.unwrap_or_default(),
             proxy_protocol: values.optional(&table::PROXY_PROTOCOL, proxy_protocol::policies)?.unwrap_or_default(),
             client_ip_header: values.optional(&table::CLIENT_IP_HEADER, parse::name)?,

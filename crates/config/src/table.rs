@@ -51,6 +51,7 @@ pub(super) mod gif;
 pub(super) mod gossip;
 mod groups;
 mod kinds;
+pub(super) mod kubernetes;
 pub(super) mod limits;
 pub(super) mod mailbox;
 pub(super) mod memory;
@@ -87,7 +88,7 @@ pub(super) use vault::*;
 const MIN_SIMILARITY: f64 = 0.7;
 
 /// All parts of the table, in the order in which they are documented.
-const PARTS: [&[&Setting]; 23] = [
+const PARTS: [&[&Setting]; 24] = [
     NODE,
     TLS,
     ROCKSDB,
@@ -96,6 +97,7 @@ const PARTS: [&[&Setting]; 23] = [
     TRACES,
     METRICS,
     ADMIN,
+    kubernetes::KUBERNETES,
     OUTBOUND,
     LIMITS,
     memory::MEMORY,

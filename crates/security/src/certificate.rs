@@ -1,8 +1,9 @@
-//! Reads the details of a certificate that operators see: the common name of its subject, its expiry, and an issuer
+//! Reads the details of a certificate that operators see: the names of its subject, its expiry, and an issuer
 //! that its chain lacks (RFC 5280, section 4.1).
 
 use rustls::RootCertStore;
 use rustls_pki_types::CertificateDer;
+use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 
 use waystation_domain::clock::Millis;
@@ -18,6 +19,18 @@ pub fn common_name(der: &[u8]) -> Option<String> {
     let name = certificate.subject().iter_common_name().next()?.as_slice();
     let name = std::str::from_utf8(name).ok().filter(|name| name.len() <= MAX_NAME_BYTES)?;
     Some(name.replace(char::is_control, "?"))
+}
+
+/// Returns the common name of a certificate, and then the host names, URIs and mail addresses of its subject.
+#[must_use]
+pub fn names(der: &[u8]) -> Vec<String> {
+    let Ok((_, certificate)) = parse_x509_certificate(der) else { return Vec::new() };
+    let others = certificate.subject_alternative_name().ok().flatten();
+    let others = others.iter().flat_map(|names| &names.value.general_names).filter_map(|name| match name {
+        GeneralName::DNSName(name) | GeneralName::URI(name) | GeneralName::RFC822Name(name) => Some(*name),
+        _ => None,
+    });
+    common_name(der).into_iter().chain(others.map(|name| name.replace(char::is_control, "?"))).collect()
 }
 
 /// Returns the time when a certificate expires, or `None` if it cannot be read.
@@ -64,6 +77,7 @@ mod tests {
         assert_eq!(common_name(&certificate(Some("ops.example"))).as_deref(), Some("ops.example"));
         assert_eq!(common_name(&certificate(Some("a\nb"))).as_deref(), Some("a?b"));
         assert_eq!(common_name(&certificate(None)), None);
+        assert_eq!(names(&certificate(Some("ops"))), ["ops", "host"]);
     }
 
     #[test]

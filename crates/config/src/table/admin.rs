@@ -15,12 +15,17 @@ settings! {
     ADMIN_TOKEN_FILE = Setting::new(
         "RELAY_ADMIN_TOKEN_FILE",
         Kind::Path,
-        "File with the bearer token for the admin port, at least 16 characters long. If unset, no token is required",
+        "File with an operator's bearer token for the admin port, at least 16 characters long",
     );
     ADMIN_SECONDARY_TOKEN_FILE = Setting::new(
         "RELAY_ADMIN_SECONDARY_TOKEN_FILE",
         Kind::Path,
         "File with a second admin token to accept during a rotation. The file may be empty",
+    );
+    ADMIN_ROLES_FILE = Setting::new(
+        "RELAY_ADMIN_ROLES_FILE",
+        Kind::Path,
+        "File with a line `ROLE token NAME TOKEN` or `ROLE certificate NAME` for each reader and operator",
     );
     ADMIN_TLS_CERT = Setting::new(
         "RELAY_ADMIN_TLS_CERT",

@@ -1,8 +1,8 @@
 //! Groups the settings by service, for the manual.
 
 use super::{
-    Setting, admin, auth, cluster, federation, gif, gossip, limits, mailbox, memory, node, observe, p2p, postgres, tls,
-    turn, vault, web_push,
+    Setting, admin, auth, cluster, federation, gif, gossip, kubernetes, limits, mailbox, memory, node, observe, p2p,
+    postgres, tls, turn, vault, web_push,
 };
 
 /// Settings that the manual lists under one heading.
@@ -29,7 +29,7 @@ pub(super) static GROUPS: &[Group] = &[
     Group { heading: "libp2p", parts: &[p2p::P2P, gossip::GOSSIP, gif::GIF] },
     Group { heading: "TURN", parts: &[turn::TURN] },
     Group { heading: "Storage", parts: &[node::ROCKSDB, postgres::POSTGRES] },
-    Group { heading: "Cluster", parts: &[cluster::CLUSTER, cluster::PUBLIC_ADDRESSES] },
+    Group { heading: "Cluster", parts: &[cluster::CLUSTER, cluster::PUBLIC_ADDRESSES, kubernetes::KUBERNETES] },
     Group { heading: "Federation", parts: &[federation::FEDERATION] },
     Group { heading: "Admin port", parts: &[admin::ADMIN] },
     Group { heading: "Logs, metrics and traces", parts: &[observe::LOGS, observe::METRICS, observe::TRACES] },
