@@ -22,6 +22,7 @@ use tracing_subscriber::registry::Registry;
 use tracing_subscriber::reload;
 
 use super::trace::{self, Traces};
+pub use queue::AUDIT;
 use queue::LogQueue;
 use waystation_config::{LogConfig, LogFormat};
 
@@ -71,6 +72,12 @@ pub fn installed() -> Option<LogHandle> {
     INSTALLED.get().cloned()
 }
 
+/// Whether so many lines wait for standard error that the audit record of another call could be lost.
+#[must_use]
+pub fn is_stuck() -> bool {
+    LINES.is_stuck()
+}
+
 impl LogHandle {
     /// The current level or directives.
     #[must_use]
@@ -103,7 +110,7 @@ impl LogHandle {
 /// # Errors
 /// [`LogError::Level`], [`LogError::Thread`], and [`LogError::Installed`] on a second call.
 pub fn init(config: &LogConfig, traces: &Traces) -> Result<LogHandle, LogError> {
-    let (subscriber, handle) = subscriber(config, traces, stderr().is_terminal(), || &LINES)?;
+    let (subscriber, handle) = subscriber(config, traces, stderr().is_terminal(), &LINES)?;
     set_global_default(subscriber).map_err(|_| LogError::Installed)?;
     thread::Builder::new().name("log".to_owned()).spawn(write_lines)?;
     Ok(INSTALLED.get_or_init(|| handle).clone())
@@ -133,7 +140,7 @@ pub fn print_error(error: &str) {
             format!("{}\n", json!({ "timestamp": timestamp, "level": "ERROR", "message": error }))
         }
     };
-    LINES.push(line.as_bytes());
+    LINES.push(line.as_bytes(), queue::MAX_BYTES);
     LINES.wait_until_empty(FLUSH_TIMEOUT);
 }
 
@@ -166,8 +173,9 @@ where
         LogFormat::Json => fmt::layer().json().flatten_event(true).with_writer(writer).boxed(),
     };
     let once = filter_fn(|event| !is_repeated(event)).with_max_level_hint(LevelFilter::TRACE);
+    let audit = filter_fn(|event| event.target() == AUDIT).with_max_level_hint(LevelFilter::INFO);
     // The filter applies to log lines only, so a quiet log level does not stop the traces.
-    let subscriber = Registry::default().with(lines.with_filter(filter.and(once))).with(traces.layer());
+    let subscriber = Registry::default().with(lines.with_filter(filter.and(once).or(audit))).with(traces.layer());
     let level = Arc::new(Mutex::new((config.level.clone(), String::new())));
     Ok((subscriber, LogHandle { filter: handle, level, format: config.format }))
 }
