@@ -2,8 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::fs::File;
+use std::io::{IsTerminal, Read, stdin};
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context, ensure};
 use clap::Args;
 
 use super::Failure;
@@ -15,7 +18,7 @@ use waystation_store::backup::{self, Progress};
 /// A backup, and the settings that say where the node keeps its files.
 #[derive(Debug, Args)]
 pub(super) struct BackupArgs {
-    /// The directory of the backup, or its name below RELAY_BACKUP_DIR
+    /// The backup's directory or archive, its name below RELAY_BACKUP_DIR, or - for an archive on standard input
     backup: PathBuf,
     /// The data directory of the node [default: RELAY_DATA_DIR]
     #[arg(long, value_name = "DIRECTORY")]
@@ -49,7 +52,25 @@ impl BackupArgs {
     }
 }
 
+/// Opens the archive, which may be a pipe. Returns `None` for a directory, or if nothing is there.
+fn open_archive(path: &Path) -> anyhow::Result<Option<Box<dyn Read>>> {
+    if path.as_os_str() == "-" {
+        ensure!(
+            !stdin().is_terminal(),
+            "an archive cannot come from a terminal: redirect it, and give `kubectl` or `docker` -i without -t"
+        );
+        return Ok(Some(Box::new(stdin())));
+    }
+    if path.is_dir() || !path.exists() {
+        return Ok(None);
+    }
+    Ok(Some(Box::new(File::open(path).with_context(|| format!("cannot open {}", path.display()))?)))
+}
+
 fn verify(path: &Path, display: &VerifyDisplay) -> anyhow::Result<()> {
+    if let Some(mut archive) = open_archive(path)? {
+        return display.finish_archive(backup::verify_archive(&mut archive, &mut |progress| show(display, progress)));
+    }
     backup::refuse_if_open(path)?;
     let verified = backup::verify(path, &mut |progress| show(display, progress))?;
     display.show(&VerifyProgress::from(&verified))?;
@@ -58,8 +79,12 @@ fn verify(path: &Path, display: &VerifyDisplay) -> anyhow::Result<()> {
 
 fn restore(path: &Path, data_dir: &Path, display: &VerifyDisplay) -> anyhow::Result<()> {
     let data_dir = std::path::absolute(data_dir)?;
-    let restored = backup::restore(path, &data_dir, &mut |progress| show(display, progress))?;
-    display.finish(&path.display().to_string(), &VerifyReport::from(&restored.verified))?;
+    let report = &mut |progress: Progress<'_>| show(display, progress);
+    let (name, restored) = match open_archive(path)? {
+        Some(mut archive) => ("the archive".into(), backup::restore_archive(&mut archive, &data_dir, report)?),
+        None => (path.to_string_lossy(), backup::restore(path, &data_dir, report)?),
+    };
+    display.finish(&name, &VerifyReport::from(&restored.verified))?;
     say!("restored into {}", data_dir.display());
     if let Some(replaced) = restored.replaced {
         say!("the former store, ids and keys are in {}: delete it once the node serves", replaced.display());

@@ -24,9 +24,9 @@ fn danger(code: &str) -> Option<&'static str> {
     };
     let is_placeholder = |word: &String| word.bytes().all(|byte| byte.is_ascii_uppercase());
     let is_safe = match &arguments.call {
-        Call::Status | Call::Members { .. } | Call::Tasks | Call::Config { .. } | Call::Backups => true,
+        Call::Status | Call::Members { .. } | Call::Tasks | Call::Config { .. } => true,
         Call::Clusters { change: None | Some(ClustersCommand::Conflicts), .. } => true,
-        Call::Certificates { renew: None } | Call::Senders { .. } => true,
+        Call::Certificates { renew: None } | Call::Senders { .. } | Call::Backups { command: None } => true,
         // These have the same effect at every node.
         Call::Dismiss { node } => is_placeholder(node),
         Call::Certificates { renew: Some(names) } => !names.is_empty() && names.iter().all(is_placeholder),

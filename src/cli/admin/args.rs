@@ -7,6 +7,7 @@ use clap::{Args, Subcommand, ValueEnum};
 
 use waystation_config::log_filter;
 use waystation_domain::spelling::{seconds, unquoted};
+use waystation_edge::admin::MAX_REASON_BYTES;
 use waystation_shell::values::path;
 
 /// The admin port of a node with default settings.
@@ -20,6 +21,9 @@ pub struct AdminArgs {
     /// Print JSON instead of tables, one object per line
     #[arg(long, global = true)]
     pub(super) json: bool,
+    /// Why you do this, in up to 256 bytes. It is logged and kept with a block, so leave ids out
+    #[arg(long, global = true, value_name = "TEXT", value_parser = reason)]
+    pub(super) reason: Option<String>,
     #[command(subcommand)]
     pub(super) call: Call,
 }
@@ -71,6 +75,10 @@ fn address(text: &str) -> Result<String, Infallible> {
 /// Reads a log filter likewise.
 fn filter(text: &str) -> Result<String, Infallible> {
     Ok(log_filter(text))
+}
+
+fn reason(text: &str) -> Result<String, String> {
+    (text.len() <= MAX_REASON_BYTES).then(|| text.to_owned()).ok_or(format!("give at most {MAX_REASON_BYTES} bytes"))
 }
 
 /// The commands.
@@ -177,6 +185,11 @@ pub(super) enum Call {
         /// A public key, client id or routing token, or the id of a vault or libp2p peer
         id: String,
     },
+    /// Print the hash by which the audit trail shows a user. This needs no node.
+    Hash {
+        /// An id that `erase` accepts, or the subject of a token
+        id: String,
+    },
     /// Take a name from its key, because the key is lost or another region has a different one.
     Release {
         /// A vault id, mailbox id or routing token
@@ -240,11 +253,14 @@ pub(super) enum Call {
     Reload,
     /// Back up the node while it keeps running.
     Backup {
-        /// Name of the backup, which becomes a directory in the node's RELAY_BACKUP_DIR
+        /// A name for a new directory in the node's RELAY_BACKUP_DIR, or - to write a tar archive to standard output
         name: String,
     },
-    /// List the backups.
-    Backups,
+    /// List, fetch or delete the backups on the node.
+    Backups {
+        #[command(subcommand)]
+        command: Option<BackupsCommand>,
+    },
     /// Check a backup on the node. Exits with code 1 if it is damaged.
     ///
     /// To check a backup without a running node, use `waystation verify`.
@@ -275,6 +291,21 @@ pub(super) enum ClustersCommand {
     },
     /// List the names that another cluster binds to another key.
     Conflicts,
+}
+
+/// Commands about one backup on the node.
+#[derive(Debug, Subcommand)]
+pub(super) enum BackupsCommand {
+    /// Write a backup to standard output as a tar archive.
+    Fetch {
+        /// The backup's name, as `backups` prints it
+        name: String,
+    },
+    /// Delete a backup.
+    Delete {
+        /// The backup's name, or that of a directory replaced-TIME that a restore has left
+        name: String,
+    },
 }
 
 /// Changes to the TURN allocations.

@@ -32,16 +32,22 @@ const KEEPALIVE: Duration = Duration::from_secs(20);
 const MAX_ANSWER_BYTES: usize = 16 << 20;
 
 /// The gRPC client of the admin port.
-pub type Client = AdminClient<InterceptedService<Channel, Token>>;
+pub type Client = AdminClient<InterceptedService<Channel, Metadata>>;
 
-/// The bearer token that each call sends, if there is one.
+/// The bearer token and the reason that each call sends.
 #[derive(Clone)]
-pub struct Token(Option<MetadataValue<Ascii>>);
+pub struct Metadata {
+    token: Option<MetadataValue<Ascii>>,
+    reason: Option<String>,
+}
 
-impl Interceptor for Token {
+impl Interceptor for Metadata {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        if let Some(token) = &self.0 {
+        if let Some(token) = &self.token {
             request.metadata_mut().insert(http::header::AUTHORIZATION.as_str(), token.clone());
+        }
+        if let Some(reason) = &self.reason {
+            request.metadata_mut().insert_bin("reason-bin", MetadataValue::from_bytes(reason.as_bytes()));
         }
         Ok(request)
     }
@@ -50,7 +56,7 @@ impl Interceptor for Token {
 /// The address of a node with the contents of the files for it.
 pub struct Connector {
     endpoint: Endpoint,
-    token: Token,
+    metadata: Metadata,
 }
 
 impl Connector {
@@ -69,7 +75,11 @@ impl Connector {
             endpoint = endpoint.tls_config(tls(target)?)?;
         }
         let token_file = target.token_file.as_deref().filter(|file| !file.as_os_str().is_empty());
-        Ok(Self { endpoint, token: Token(token_file.map(token).transpose()?) })
+        Ok(Self { endpoint, metadata: Metadata { token: token_file.map(token).transpose()?, reason: None } })
+    }
+
+    pub(super) fn with_reason(self, reason: Option<String>) -> Self {
+        Self { metadata: Metadata { reason, ..self.metadata }, ..self }
     }
 
     /// Connects to the node.
@@ -81,7 +91,7 @@ impl Connector {
             let reason = anyhow::Error::from(error);
             anyhow::anyhow!("cannot reach {}: {}", shown_url(&self.endpoint.uri().to_string()), reason.root_cause())
         })?;
-        Ok(AdminClient::with_interceptor(channel, self.token).max_decoding_message_size(MAX_ANSWER_BYTES))
+        Ok(AdminClient::with_interceptor(channel, self.metadata).max_decoding_message_size(MAX_ANSWER_BYTES))
     }
 }
 

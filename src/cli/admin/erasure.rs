@@ -1,8 +1,15 @@
 //! The commands `waystation admin erase`, which deletes a user's data, and `compact`, which removes deleted data from
-//! the stores' files. Both print the result, and fail if a node has not confirmed.
+//! the stores' files. Both print the result, and fail if a node has not confirmed. `hash` helps to find an erasure in
+//! the audit trail.
 
 use super::{AdminCli, undone};
 use waystation_edge::admin::proto::{CompactRequest, EraseRequest};
+use waystation_edge::admin::user_hash;
+
+pub(super) fn print_hash(id: &str, json: bool) -> anyhow::Result<()> {
+    say!("{}", if json { serde_json::json!({ "hash": user_hash(id) }).to_string() } else { user_hash(id) });
+    Ok(())
+}
 
 impl AdminCli {
     pub(super) async fn erase(&mut self, id: String) -> anyhow::Result<()> {

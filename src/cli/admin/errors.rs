@@ -15,7 +15,7 @@ pub fn describe(error: anyhow::Error, target: &Target) -> anyhow::Error {
     let Some(status) = error.downcast_ref::<Status>() else { return error };
     let reason = match status.source() {
         None if status.code() == Code::Unauthenticated && target.token_file.is_none() => {
-            Some("asks for the token of its RELAY_ADMIN_TOKEN_FILE: give it with --token-file")
+            Some("asks for the token of its RELAY_ADMIN_TOKEN_FILE, or a named one: give it with --token-file")
         }
         None if !status.message().is_empty() => return anyhow::Error::msg(status.message().to_owned()),
         None if status.code() == Code::Unimplemented => {

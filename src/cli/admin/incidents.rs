@@ -51,8 +51,9 @@ impl AdminCli {
 
     pub(super) async fn blocks(&mut self, reveal_ids: bool) -> anyhow::Result<()> {
         let blocks = self.client.list_blocks(ListBlocksRequest { reveal_ids }).await?.into_inner().blocks;
-        self.list(&["block", "kind", "since", "lasts", "name"], &blocks, |block| {
-            vec![block.hash.clone(), block.kind.clone(), ago(block.since_ms), remaining_time(block), block.name.clone()]
+        self.list(&["block", "kind", "since", "lasts", "name", "author", "reason"], &blocks, |block| {
+            let BlockInfo { hash, kind, name, author, reason, .. } = block.clone();
+            vec![hash, kind, ago(block.since_ms), remaining_time(block), name, author, reason]
         })
     }
 

@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod advice_tests;
 mod allocations;
+mod archive;
 mod args;
 mod certificates;
 mod clusters;
@@ -29,13 +30,13 @@ pub use lists::is_changed;
 pub use status::DATABASE_UP;
 pub use verification::VerifyDisplay;
 
-use self::args::{AllocationsChange, Call, PurgeArgs};
+use self::args::{AllocationsChange, BackupsCommand, Call, PurgeArgs};
 use self::print::Table;
 use self::unknown::Counts;
 use waystation_edge::admin::proto::purge_mailbox_request::Mailbox;
 use waystation_edge::admin::proto::{
-    DisconnectSessionRequest, DrainRequest, GetLogFilterRequest, OffloadNowRequest, PurgeMailboxRequest,
-    ReloadConfigRequest, SetLogFilterRequest, UndrainRequest,
+    DeleteBackupRequest, DisconnectSessionRequest, DrainRequest, GetLogFilterRequest, OffloadNowRequest,
+    PurgeMailboxRequest, ReloadConfigRequest, SetLogFilterRequest, UndrainRequest,
 };
 
 /// Runs the command and prints its result.
@@ -43,8 +44,11 @@ use waystation_edge::admin::proto::{
 /// # Errors
 /// When the node cannot be reached or refuses the call, and when a backup is damaged.
 pub async fn run(arguments: AdminArgs) -> anyhow::Result<()> {
-    let AdminArgs { target, json, call } = arguments;
-    let client = Connector::new(&target)?.connect().await?;
+    let AdminArgs { target, json, reason, call } = arguments;
+    if let Call::Hash { id } = &call {
+        return erasure::print_hash(id, json);
+    }
+    let client = Connector::new(&target)?.with_reason(reason).connect().await?;
     AdminCli { client, json }.run(call).await.map_err(|error| errors::describe(error, &target))
 }
 
@@ -101,10 +105,17 @@ impl AdminCli {
             }
             Call::Config { changed } => self.config(changed).await,
             Call::Erase { id } => self.erase(id).await,
+            Call::Hash { id } => erasure::print_hash(&id, self.json),
             Call::Compact => self.compact().await,
             Call::Reload => self.reload().await,
+            Call::Backup { name } if name == "-" => self.archive(None).await,
             Call::Backup { name } => self.backup(name).await,
-            Call::Backups => self.backups().await,
+            Call::Backups { command: None } => self.backups().await,
+            Call::Backups { command: Some(BackupsCommand::Fetch { name }) } => self.archive(Some(name)).await,
+            Call::Backups { command: Some(BackupsCommand::Delete { name }) } => {
+                let deleted = self.client.delete_backup(DeleteBackupRequest { name }).await?;
+                self.print(deleted.get_ref(), || "deleted".to_owned())
+            }
             Call::Verify { name } => self.verify(name).await,
             Call::Certificates { renew } => self.certificates(renew).await,
         }

@@ -68,15 +68,10 @@ impl AdminCli {
     async fn follow_drain(&self, mut statuses: Streaming<DrainStatusResponse>, mut last: Phase) -> anyhow::Result<()> {
         let bar = self.bar("{spinner} {msg}");
         let mut began = last != Phase::Serving;
-        let mut report = DrainStatusResponse::default();
+        let mut report;
         loop {
-            let status = match statuses.message().await {
-                Ok(Some(status)) => status,
-                // The node closes its connections when it has left service. If it was about to leave, it has left.
-                _ if matches!(last, Phase::Closing | Phase::Left) => break,
-                Ok(None) => bail!("the node ended the stream"),
-                Err(error) => return Err(error.into()),
-            };
+            // A node that dies while it closes may not have handed everything over.
+            let Some(status) = statuses.message().await? else { bail!("the node stopped before the drain was over") };
             last = status.phase();
             began |= last != Phase::Serving;
             if self.json {

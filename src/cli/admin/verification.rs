@@ -2,10 +2,12 @@
 
 use anyhow::bail;
 use indicatif::{ProgressBar, ProgressStyle};
+use serde_json::json;
 
 use super::print::{bytes, printable};
 use super::print_json;
 use waystation_edge::admin::proto::{VerifyProgress, VerifyReport};
+use waystation_store::backup::BackupError;
 
 const BYTES: &str = "{bar:40} {binary_bytes} of {binary_total_bytes} {msg}";
 const ENTRIES: &str = "{bar:40} {human_pos} of {human_len} entries, {msg}";
@@ -57,6 +59,20 @@ impl VerifyDisplay {
             }
         }
         Ok(())
+    }
+
+    /// Prints the result for an archive: the size of its files, or its damage. Its entries were not counted.
+    pub fn finish_archive(&self, outcome: Result<u64, BackupError>) -> anyhow::Result<()> {
+        self.bar.finish_and_clear();
+        match (&outcome, self.json) {
+            (Ok(size), false) => say!("the archive is sound: {} in files that match their checksums", bytes(*size)),
+            (Ok(size), true) => print_json(&json!({"report": {"sound": true, "damage": [], "bytes": size}}))?,
+            (Err(BackupError::Archive(why)), true) => {
+                print_json(&json!({"report": {"sound": false, "damage": [why]}}))?
+            }
+            (Err(_), _) => {}
+        }
+        Ok(outcome.map(drop)?)
     }
 
     fn draw(&self, template: &str, done: u64, total: u64, message: String) {

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use futures::TryStreamExt;
 use tonic::metadata::MetadataValue;
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Code, Request, Streaming};
@@ -13,7 +14,9 @@ use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 use waystation::admin_client::AdminClient;
-use waystation::edge::admin::proto::{DrainRequest, GetLogFilterRequest, NodeStatusRequest, SetLogFilterRequest};
+use waystation::edge::admin::proto::{
+    DrainRequest, GetLogFilterRequest, NodeStatusRequest, SetLogFilterRequest, WatchMembersRequest,
+};
 
 use crate::support::admin::{LONG_DRAIN, admin, channel, run};
 use crate::support::cluster::all_catch_up;
@@ -94,6 +97,7 @@ async fn with_an_authority_only_callers_with_its_certificates_are_accepted_and_l
         ("RELAY_ADMIN_TLS_CERT", cert),
         ("RELAY_ADMIN_TLS_KEY", key),
         ("RELAY_ADMIN_TLS_CA", client_side.file()),
+        ("SSL_CERT_FILE", stranger.file()),
         ("RELAY_LOG_LEVEL", "info".to_owned()),
     ];
     let mut process = Process::start_with_log(&as_settings(&settings)).await;
@@ -266,6 +270,35 @@ async fn the_health_service_agrees_with_ready_while_a_node_joins_serves_and_drai
     admin(&node).await.drain(LONG_DRAIN).await.unwrap();
     get(public, "/ready").await.expect(503);
     becomes(&mut watch, ServingStatus::NotServing).await;
+}
+
+#[tokio::test]
+async fn idle_channels_make_room_and_streams_run_until_the_node_stops() {
+    let address = free_address();
+    let process = Process::start(&[("RELAY_ADMIN_ADDR", &address.to_string())]).await;
+    let follow = async || AdminClient::new(channel(address).await).watch_members(WatchMembersRequest {}).await;
+    let (mut streams, mut leaked) = (Vec::new(), Vec::new());
+    for _ in 0..64 {
+        streams.push(follow().await.unwrap().into_inner());
+    }
+    // An eviction may come before the call, here and below.
+    until_async("watchers leave room", async || {
+        let followed = follow().await;
+        assert!(followed.is_err());
+        followed.is_err_and(|status| status.code() == Code::ResourceExhausted)
+    })
+    .await;
+    for _ in 0..20 {
+        leaked.push(channel(address).await);
+    }
+    until_async("an operator gets in", async || status_with(address, None).await == Code::Ok).await;
+    metric_is(process.public, r#"waystation_admin_refused_total{reason="idle"}"#, |closed| closed >= 20.0).await;
+    metric_is(process.public, "waystation_admin_connections", |open| open == 64.0).await;
+    process.sigterm();
+    for stream in streams {
+        let cut = in_time("the stream ends", stream.try_collect::<Vec<_>>()).await.unwrap_err();
+        assert_eq!((cut.code(), cut.message()), (Code::Unavailable, "the node has stopped"));
+    }
 }
 
 /// Keeps a drain from ending, by a request that the vault does not answer. An idle socket would be closed at once.

@@ -136,6 +136,21 @@ async fn sessions_are_listed_once_in_pages_and_with_names_only_on_request() {
 }
 
 #[tokio::test]
+async fn session_ids_and_page_tokens_mean_nothing_at_another_node() {
+    let (nodes, mut clients) = ([TestNode::start(&[]).await, TestNode::start(&[]).await], Vec::new());
+    for node in &nodes {
+        clients
+            .push([TestMailbox::plain(node.public, &id('a')).await, TestMailbox::plain(node.public, &id('b')).await]);
+    }
+    let request = |page_token| ListSessionsRequest { page_size: 1, page_token, ..Default::default() };
+    let page = admin(&nodes[0]).await.list_sessions(request(String::new())).await.unwrap().into_inner();
+    let (mut other, id) = (admin(&nodes[1]).await, page.sessions[0].id.clone());
+    let ended = other.disconnect_session(DisconnectSessionRequest { id, cut: true }).await;
+    assert_eq!(ended.unwrap_err().code(), Code::NotFound);
+    assert_eq!(other.list_sessions(request(page.next_page_token)).await.unwrap_err().code(), Code::InvalidArgument);
+}
+
+#[tokio::test]
 async fn disconnecting_a_session_closes_only_its_socket() {
     let node = TestNode::start(&[]).await;
     let mut vault = TestVault::registered(node.public, VAULT, 7).await;

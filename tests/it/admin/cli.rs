@@ -117,8 +117,6 @@ async fn a_changed_log_filter_applies_at_once_and_is_logged_with_its_caller() {
     let settings = [("RELAY_ADMIN_ADDR", address.to_string()), ("RELAY_LOG_LEVEL", "error".to_owned())];
     let mut process = Process::start_with_log(&as_settings(&settings)).await;
     assert_eq!(printed(address, &["log"]).await, "error\n");
-    // The filter excludes this call from the log.
-    printed(address, &["purge", "--routing-id", "quiet"]).await;
     assert_eq!(printed(address, &["log", "info"]).await, "info\n");
     let purge = printed(address, &["purge", "--routing-id", "loud"]).await;
     assert_eq!(purge, "deleted 0 blobs\n");
@@ -133,6 +131,8 @@ async fn a_changed_log_filter_applies_at_once_and_is_logged_with_its_caller() {
     let config = lines(&printed(address, &["config", "--json"]).await);
     let level = config.iter().find(|setting| setting["name"] == "RELAY_LOG_LEVEL").unwrap();
     assert_eq!((&level["value"], &level["origin"]), (&"info".into(), &"SetLogFilter".into()));
+    process.sigterm();
+    process.logged("INFO waystation::node").await;
 }
 
 /// Clients are refused at the lowered limit.

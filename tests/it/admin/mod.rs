@@ -1,6 +1,7 @@
 //! The admin API and `waystation admin`.
 
 mod access; // tokens, certificates, health and reflection
+mod archive; // backups as streams
 mod backup; // backups
 mod calls; // status, sessions, mailboxes, tasks and settings
 mod cli; // output and exit codes of the command
@@ -12,4 +13,5 @@ mod leaving; // records of nodes and regions that leave for good, and work that 
 mod losses; // nodes that lose data, and their dismissal
 mod problems; // the list of what is wrong
 mod restore; // backups that are whole, or refused
+mod roles; // roles and the audit trail
 mod status; // counts that are unknown

@@ -65,8 +65,11 @@ async fn hand_over(node: &TestNode, row: Row) {
 #[tokio::test]
 async fn blocks_and_their_lifting_reach_all_regions_even_after_a_break() {
     let regions = Regions::start(&[1, 2], &[]).await;
-    command(&regions[0][0], &["block", &proven_id(OLD)]).await;
+    command(&regions[0][0], &["block", &proven_id(OLD), "--reason", "spam"]).await;
     assert!(regions.nodes().all(|node| is_blocked(node, OLD)));
+    for (_, block) in regions.nodes().flat_map(|node| node.node().cluster.records.blocks.all()) {
+        assert_eq!([block.author, block.reason], ["local caller", "spam"]);
+    }
     regions.split().await;
     warns(regions[1][1].node().admin, &["unblock", &proven_id(OLD)], "no answer").await;
     warns(regions[0][0].node().admin, &["block", &proven_id(NEW)], "no answer").await;

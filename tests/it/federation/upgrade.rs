@@ -31,7 +31,7 @@ async fn an_older_region_ignores_commands_until_it_is_upgraded_and_keeps_them_wh
         is_bound([&eu], &Principal::vault(name), OLD).await;
         fails(eu.node().admin, &["release", name], "too old").await;
     }
-    warns(eu.node().admin, &["block", "mallory"], "too old").await;
+    warns(eu.node().admin, &["block", "mallory", "--reason", "spam"], "too old").await;
     fails(eu.node().admin, &["purge", "--sender", &proven_id(OLD)], "too old").await;
     TestVault::registered(eu.public, VAULT, NEW).await;
     TestVault::registered(us.public, VAULT, OLD).await;
@@ -46,6 +46,7 @@ async fn an_older_region_ignores_commands_until_it_is_upgraded_and_keeps_them_wh
         us = Process::start_binary(binary, &[settings.clone(), secret].concat()).await;
         until("the conflict ends", || cluster.copies.count_conflicts(&other) == 0).await;
         until_async("the block holds", async || printed(admin, &["blocks"]).await.contains("subject")).await;
+        assert_eq!(printed(admin, &["blocks"]).await.contains("spam"), binary == CURRENT);
         TestVault::registered(us.public, VAULT, NEW).await;
     }
     TestVault::registered(us.public, "vault_freed", NEW).await;

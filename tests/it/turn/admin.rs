@@ -90,8 +90,10 @@ async fn allocations_are_listed_once_in_pages() {
         assert_eq!(pages, 7usize.div_ceil(size as usize), "pages of {size}");
         assert_eq!(listed.into_iter().map(|allocation| allocation.relayed).collect::<Vec<_>>(), expected);
     }
-    let request = ListAllocationsRequest { page_token: "nonsense".to_owned(), ..ListAllocationsRequest::default() };
-    assert_eq!(admin(&node).await.list_allocations(request).await.unwrap_err().code(), Code::InvalidArgument);
+    for page_token in ["nonsense".to_owned(), expected[0][0].clone(), format!("{}-00000000", expected[0][0])] {
+        let request = ListAllocationsRequest { page_token, ..ListAllocationsRequest::default() };
+        assert_eq!(admin(&node).await.list_allocations(request).await.unwrap_err().code(), Code::InvalidArgument);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -193,7 +195,7 @@ async fn ended_allocations_are_logged_without_the_name_of_the_user() {
     let settings = [TURN_SECRET, ("RELAY_ADMIN_ADDR", admin_address.as_str()), ("RELAY_LOG_LEVEL", "info")];
     let mut process = Process::start_with_log(&ports.with(&settings)).await;
     let (_client, _) = allocated(&ports, "alice").await;
-    let listed: Value = serde_json::from_str(&printed(address, &["allocations", "--json"]).await).unwrap();
+    let hashed: Value = serde_json::from_str(&printed(address, &["hash", "alice", "--json"]).await).unwrap();
     printed(address, &["allocations", "end", "--user", "alice"]).await;
     let logged = loop {
         let line = process.log_line().await.expect("the call is logged");
@@ -201,5 +203,5 @@ async fn ended_allocations_are_logged_without_the_name_of_the_user() {
             break line;
         }
     };
-    assert!(logged.contains(listed["user"].as_str().unwrap()) && !logged.contains("alice"), "{logged}");
+    assert!(logged.contains(hashed["hash"].as_str().unwrap()) && !logged.contains("alice"), "{logged}");
 }

@@ -1,9 +1,8 @@
 //! Lists the TURN allocations of this node in pages, and ends allocations.
 
-use std::net::SocketAddr;
-
 use tonic::Status;
 
+use super::client::user_hash;
 use super::proto::end_allocations_request::Which;
 use super::proto::{self, Allocation, EndAllocationsRequest, ListAllocationsRequest, ListAllocationsResponse};
 use super::service::Service;
@@ -19,6 +18,15 @@ pub(super) fn selector(request: &EndAllocationsRequest) -> Result<Selector, Stat
             .map(Selector::Relayed)
             .map_err(|_| Status::invalid_argument("a relayed address is like 192.0.2.1:50000: see ListAllocations")),
         _ => Err(Status::invalid_argument("name a user or a relayed address")),
+    }
+}
+
+/// Describes a selection for the audit trail.
+pub(super) fn describe(selector: Selector) -> String {
+    match selector {
+        Selector::User(user) => format!("user {}", user_hash(&user)),
+        Selector::Blocked => "blocked".to_owned(),
+        Selector::Relayed(address) => address.to_string(),
     }
 }
 
@@ -43,12 +51,13 @@ impl Service {
     ) -> Result<ListAllocationsResponse, Status> {
         let turn = self.turn()?;
         let size = page_size(request.page_size);
+        let after = self.page_start(&request.page_token, |address| address.parse().ok())?;
         // One allocation more than fit into the page shows that there is another page.
-        let mut found = turn.list(parse_token(&request.page_token)?, size + 1).await.map_err(aborted)?;
+        let mut found = turn.list(after, size + 1).await.map_err(aborted)?;
         let is_more = found.len() > size;
         found.truncate(size);
         let last = found.last().filter(|_| is_more).and_then(|last| last.relayed.first());
-        let next_page_token = last.map(ToString::to_string).unwrap_or_default();
+        let next_page_token = last.map(|last| format!("{last}{}", self.suffix)).unwrap_or_default();
         let allocations = found.into_iter().map(|info| self.allocation(info, request.reveal_ids)).collect();
         Ok(ListAllocationsResponse { allocations, next_page_token })
     }
@@ -79,12 +88,6 @@ impl Service {
             to_client_bytes,
         }
     }
-}
-
-/// Parses the relayed address after which a page begins.
-fn parse_token(token: &str) -> Result<Option<SocketAddr>, Status> {
-    let invalid = |_| Status::invalid_argument("page_token is not one that a page ended with");
-    if token.is_empty() { Ok(None) } else { token.parse().map(Some).map_err(invalid) }
 }
 
 fn aborted(error: Unresponsive) -> Status {

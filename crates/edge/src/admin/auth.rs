@@ -1,4 +1,4 @@
-//! Authenticates calls on the admin port, and logs their callers.
+//! Authenticates calls on the admin port, and finds the name and the role of their callers.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -8,113 +8,145 @@ use http::header::AUTHORIZATION;
 use parking_lot::Mutex;
 use subtle::ConstantTimeEq;
 use tokio::time::Instant;
+use tonic::metadata::MetadataMap;
 use tonic::service::Interceptor;
-use tonic::{Extensions, Request, Status};
+use tonic::{Request, Status};
 
-use waystation_config::Secret;
+use super::idle::Activity;
+use waystation_config::{AdminGrant, Config, Secret};
+use waystation_domain::digest;
+use waystation_domain::spelling::bearer;
 use waystation_observe::log_limiter::LogLimiter;
-use waystation_observe::metrics::{Call, Metrics, count};
+use waystation_observe::logs::AUDIT;
+use waystation_observe::metrics::{Metrics, count};
 use waystation_security::reload::Reloaded;
 
+/// Longest reason for a call, in bytes.
+pub const MAX_REASON_BYTES: usize = 256;
+
+type Roles = Reloaded<Vec<AdminGrant>>;
+
 /// The client of a connection, as far as the connection identifies it.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct Connection {
-    /// Its address.
     pub address: SocketAddr,
-    /// The common name of its verified certificate.
-    pub certificate: Option<Arc<str>>,
+    /// The names in its verified certificate.
+    pub certificate: Option<Arc<[String]>>,
+    pub activity: Arc<Activity>,
 }
 
 /// The client of an authenticated call.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct Caller {
-    connection: Connection,
-    has_token: bool,
+    address: SocketAddr,
+    /// How it was authenticated, such as `token alice`.
+    pub name: Option<String>,
+    /// The reason that it gives for the call.
+    pub reason: String,
+    /// Its line in the file of roles. A caller who was accepted without one is an operator.
+    grant: Option<(AdminGrant, Roles)>,
 }
 
-/// Formats the caller for the log: its address, and how it was authenticated.
 impl fmt::Display for Caller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.connection.address)?;
-        match (&self.connection.certificate, self.has_token) {
-            (Some(name), _) => write!(f, " (certificate {name})"),
-            (None, true) => f.write_str(" (token)"),
-            (None, false) => Ok(()),
-        }
+        write!(f, "{}", self.address)?;
+        self.name.iter().try_for_each(|name| write!(f, " ({name})"))
     }
 }
 
 impl Caller {
-    /// Returns the caller of the request with these `extensions`, and counts the call. A call that makes a `change` is
-    /// logged with that text.
-    ///
-    /// # Errors
-    /// `INTERNAL` for a call that has not been authenticated.
-    pub fn record(
-        extensions: &Extensions,
-        metrics: &Metrics,
-        call: &'static str,
-        change: Option<&str>,
-    ) -> Result<Self, Status> {
-        let caller = extensions.get::<Self>().cloned();
-        let caller = caller.ok_or_else(|| Status::internal("the call was not authenticated"))?;
-        metrics.admin.calls.get_or_create(&Call { call }).inc();
-        if let Some(what) = change {
-            tracing::info!(call, %caller, what, "admin call");
-        }
-        Ok(caller)
+    pub fn is_operator(&self) -> bool {
+        self.grant.as_ref().is_none_or(|(grant, _)| grant.is_operator)
+    }
+
+    /// Returns when the caller's line in the file of roles is changed or removed.
+    pub async fn revoked(self) {
+        let Some((grant, roles)) = self.grant else { return std::future::pending().await };
+        drop(roles.changes().wait_for(|()| !roles.current().contains(&grant)).await);
     }
 }
 
-/// Rejects calls without a valid token, if a token is set.
+/// Rejects the calls of unknown callers, and gives the other requests their [`Caller`].
 #[derive(Clone)]
 pub struct Auth {
     token: Option<Reloaded<Secret>>,
     secondary: Option<Reloaded<Option<Secret>>>,
+    roles: Option<Roles>,
     metrics: Arc<Metrics>,
     warnings: Arc<Mutex<LogLimiter>>,
 }
 
 impl Auth {
-    /// Without a `token`, accepts all calls; otherwise those with this token or the `secondary` one.
-    #[must_use]
-    pub fn new(
-        token: Option<Reloaded<Secret>>,
-        secondary: Option<Reloaded<Option<Secret>>>,
-        metrics: Arc<Metrics>,
-    ) -> Self {
-        Self { token, secondary, metrics, warnings: Arc::new(Mutex::new(LogLimiter::once_a_minute())) }
+    pub fn new(config: &Config, metrics: Arc<Metrics>) -> Self {
+        let (token, secondary) = (config.admin.token.clone(), config.admin.secondary_token.clone());
+        let warnings = Arc::new(Mutex::new(LogLimiter::once_a_minute()));
+        Self { token, secondary, roles: config.admin_roles.clone(), metrics, warnings }
     }
 
-    fn is_secondary(&self, token: &[u8]) -> bool {
-        let is_equal = |secondary: &Secret| bool::from(token.ct_eq(secondary.expose()));
-        self.secondary.as_ref().is_some_and(|secondary| secondary.current().as_ref().as_ref().is_some_and(is_equal))
+    /// Returns the caller's line in the file of roles if it has one, or why it is rejected. A token comes first.
+    fn grant(&self, token: Option<&str>, names: Option<&[String]>) -> Result<Option<AdminGrant>, &'static str> {
+        // The time that it takes to compare digests says nothing about the tokens.
+        let digest = token.map(|token| digest(&[token.as_bytes()]));
+        let fits = |grant: &&AdminGrant| {
+            grant.token == digest && (token.is_some() || names.is_some_and(|names| names.contains(&grant.name)))
+        };
+        let grant = self.roles.as_ref().and_then(|roles| roles.current().iter().find(fits).cloned());
+        match token {
+            _ if grant.is_some() || (self.token.is_none() && self.roles.is_none()) => Ok(grant),
+            Some(token) => self.is_unnamed_token(token).then_some(None).ok_or("wrong_token"),
+            None if names.is_some() && self.roles.is_some() => Err("unlisted"),
+            None => Err("no_token"),
+        }
     }
 
-    fn reject(&self, connection: &Connection, reason: &'static str) -> Status {
+    fn is_unnamed_token(&self, token: &str) -> bool {
+        let is_equal = |known: &Secret| bool::from(token.as_bytes().ct_eq(known.expose()));
+        if self.token.as_ref().is_some_and(|known| is_equal(&known.current())) {
+            return true;
+        }
+        let secondary = self.secondary.as_ref().filter(|known| known.current().iter().any(is_equal));
+        secondary.inspect(|_| self.metrics.used_secondary("admin")).is_some()
+    }
+
+    fn reject(&self, address: SocketAddr, name: Option<&str>, reason: &'static str) -> Status {
         count(&self.metrics.admin.refused, reason);
         if let Some(left_out) = self.warnings.lock().pass(reason, Instant::now()) {
-            tracing::warn!(address = %connection.address, reason, left_out, "rejected a call on the admin port");
+            const MESSAGE: &str = "rejected a call on the admin port";
+            tracing::upstream::warn!(target: AUDIT, %address, certificate = name, reason, left_out, "{MESSAGE}");
         }
-        Status::unauthenticated("show the token of RELAY_ADMIN_TOKEN_FILE as a bearer token")
+        match (reason, &self.roles) {
+            ("unlisted", _) => Status::permission_denied("RELAY_ADMIN_ROLES_FILE lists no name of this certificate"),
+            (_, Some(_)) => Status::unauthenticated("show a token of RELAY_ADMIN_ROLES_FILE as a bearer token"),
+            (_, None) => Status::unauthenticated("show the token of RELAY_ADMIN_TOKEN_FILE as a bearer token"),
+        }
     }
 }
 
 impl Interceptor for Auth {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        let connection = request.extensions().get::<Connection>().cloned();
-        let connection = connection.ok_or_else(|| Status::internal("a call without a connection"))?;
-        if let Some(expected) = &self.token {
-            let header = request.metadata().get(AUTHORIZATION.as_str());
-            let token = header.and_then(|value| value.as_bytes().split_at_checked(7));
-            match token.filter(|(scheme, _)| scheme.eq_ignore_ascii_case(b"Bearer ")) {
-                None => return Err(self.reject(&connection, "no_token")),
-                Some((_, token)) if bool::from(token.ct_eq(expected.current().expose())) => {}
-                Some((_, token)) if self.is_secondary(token) => self.metrics.used_secondary("admin"),
-                Some(_) => return Err(self.reject(&connection, "wrong_token")),
-            }
-        }
-        request.extensions_mut().insert(Caller { connection, has_token: self.token.is_some() });
+        let connection = request.extensions().get().ok_or_else(|| Status::internal("a call without a connection"))?;
+        let Connection { address, certificate, .. } = Connection::clone(connection);
+        let token = request.metadata().get(AUTHORIZATION.as_str()).and_then(|value| bearer(value.to_str().ok()?));
+        let subject = certificate.as_ref().map(|names| names.first().map_or("without a name", String::as_str));
+        let grant = self.grant(token, certificate.as_deref()).map_err(|why| self.reject(address, subject, why))?;
+        let name = match (&grant, subject) {
+            (Some(AdminGrant { name, token: Some(_), .. }), _) => Some(format!("token {name}")),
+            (Some(AdminGrant { name, .. }), _) => Some(format!("certificate {name}")),
+            (None, Some(name)) => Some(format!("certificate {name}")),
+            (None, None) => self.token.as_ref().map(|_| "token".to_owned()),
+        };
+        let reason = reason(request.metadata()).ok_or_else(|| {
+            Status::invalid_argument(format!("the reason must be a text of at most {MAX_REASON_BYTES} bytes"))
+        })?;
+        request.extensions_mut().insert(Caller { address, name, reason, grant: grant.zip(self.roles.clone()) });
         Ok(request)
     }
+}
+
+/// Returns the reason for a call as one line, unless it is invalid. gRPC allows only ASCII in keys without `-bin`.
+fn reason(metadata: &MetadataMap) -> Option<String> {
+    let binary = metadata.get_bin("reason-bin").map(|value| value.to_bytes()).transpose().ok()?;
+    let bytes = binary.as_deref().or(metadata.get("reason").map(|value| value.as_bytes())).unwrap_or_default();
+    let text = str::from_utf8(bytes).ok().filter(|text| text.len() <= MAX_REASON_BYTES)?;
+    Some(text.trim().replace(char::is_control, " "))
 }

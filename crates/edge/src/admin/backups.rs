@@ -1,5 +1,5 @@
-//! Makes, lists and verifies backups. Each is a directory below one root, and a data directory on which a node can
-//! start.
+//! Makes, lists, verifies and deletes backups. Each is a directory below one root, and a data directory on which a node
+//! can start.
 //!
 //! A backup is written under a temporary name that begins with a dot, and renamed once it is complete, has the
 //! list of its files, and is synced to disk. So each directory with a valid name is a complete backup.
@@ -17,7 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use super::proto::{BackupInfo, BackupProgress, VerifyProgress};
+use super::proto::{ArchiveChunk, BackupInfo, BackupProgress, VerifyProgress};
 use super::service::Service;
 use super::verify::verify_slowly;
 use waystation_config::ClusterConfig;
@@ -67,6 +67,62 @@ impl Service {
         self.store_permit.clone().try_acquire_owned().map_err(busy)
     }
 
+    fn backup_in(&self, partial: PathBuf) -> Result<Backup, Status> {
+        Ok(Backup {
+            store: self.store()?.clone(),
+            identity_files: self.parts.identity_files.clone(),
+            partial,
+            reserve: self.parts.config.rocksdb.reserve_bytes,
+            stop: self.parts.supervisor.token(),
+        })
+    }
+
+    fn find_backup(&self, name: &str) -> Result<PathBuf, Status> {
+        self.store()?;
+        let path = self.backup_root().join(name);
+        backup::is_backup(&path).then_some(path).ok_or_else(|| Status::not_found("there is no backup of that name"))
+    }
+
+    /// The same, but refuses a data directory, which may lie among the backups and be in use.
+    fn find_unused_backup(&self, name: &str) -> Result<PathBuf, Status> {
+        let unused = Some(self.find_backup(name)?).filter(|path| !backup::was_opened(path));
+        unused.ok_or_else(|| Status::failed_precondition("a node has run on that directory, so it is not a backup"))
+    }
+
+    /// Deletes a backup, or the files that a restore has replaced.
+    pub(super) async fn remove_backup(&self, name: &str) -> Result<(), Status> {
+        let _permit = self.store_permit()?;
+        let path = match self.parts.config.data_dir.join(name) {
+            replaced if name.starts_with(backup::REPLACED) && replaced.is_dir() => replaced,
+            _ => self.find_unused_backup(name)?,
+        };
+        tokio::fs::remove_dir_all(path).await.map_err(|error| failed(name, &error))
+    }
+
+    /// Streams the backup of this name as an archive, or else a snapshot, which is deleted before the stream ends.
+    pub(super) fn archive(
+        &self,
+        name: Option<&str>,
+    ) -> Result<impl Stream<Item = Result<ArchiveChunk, Status>> + Send + use<>, Status> {
+        let named = name.map(|name| self.find_unused_backup(name)).transpose()?;
+        let backup = self.backup_in(self.store()?.path().join(backup::OUTGOING))?;
+        let permit = self.store_permit()?;
+        let (sender, receiver) = mpsc::channel(1);
+        self.parts.supervisor.spawn_quiet(async move {
+            let sending = async {
+                if named.is_none() {
+                    backup.snapshot(|_, _| ()).await?;
+                }
+                super::archive::send(named.unwrap_or_else(|| backup.partial.clone()), &sender, &backup.stop).await
+            };
+            let last = sending.await.map(|()| ArchiveChunk { data: Vec::new(), done: true });
+            remove(&backup.partial).await;
+            drop(permit);
+            drop(backup.stop.run_until_cancelled(sender.send(last)).await);
+        });
+        Ok(ReceiverStream::new(receiver))
+    }
+
     /// Returns the existing backups.
     pub(super) async fn backups(&self) -> Result<Vec<BackupInfo>, Status> {
         self.store()?;
@@ -80,22 +136,14 @@ impl Service {
         &self,
         name: &str,
     ) -> Result<impl Stream<Item = Result<BackupProgress, Status>> + Send + 'static, Status> {
-        let store = self.store()?.clone();
         let permit = self.store_permit()?;
         let node = &self.parts.cluster.me.node;
         let cluster = &self.parts.config.cluster;
         let (target, partial) = paths(&self.backup_root(), name, node, cluster);
-        let backup = Backup {
-            store,
-            identity_files: self.parts.identity_files.clone(),
-            target,
-            partial,
-            reserve: self.parts.config.rocksdb.reserve_bytes,
-            stop: self.parts.supervisor.token(),
-        };
+        let backup = self.backup_in(partial)?;
         let (sender, receiver) = mpsc::channel(QUEUED_REPORTS);
         self.parts.supervisor.spawn_quiet(async move {
-            let outcome = backup.make(&sender).await;
+            let outcome = backup.make(&target, &sender).await;
             if outcome.is_err() {
                 // A partial backup has no valid name, and its space is needed for the next attempt.
                 remove(&backup.partial).await;
@@ -112,11 +160,7 @@ impl Service {
         &self,
         name: &str,
     ) -> Result<impl Stream<Item = Result<VerifyProgress, Status>> + Send + 'static, Status> {
-        self.store()?;
-        let path = self.backup_root().join(name);
-        if !backup::is_backup(&path) {
-            return Err(Status::not_found("there is no backup of that name"));
-        }
+        let path = self.find_backup(name)?;
         let permit = self.store_permit()?;
         let stop = self.parts.supervisor.token();
         let (sender, receiver) = mpsc::channel(QUEUED_REPORTS);
@@ -153,7 +197,6 @@ fn paths(root: &Path, name: &str, node: &NodeId, cluster: &ClusterConfig) -> (Pa
 struct Backup {
     store: Arc<RocksStore>,
     identity_files: Vec<PathBuf>,
-    target: PathBuf,
     partial: PathBuf,
     reserve: u64,
     /// Cancelled when the node stops.
@@ -164,10 +207,21 @@ type ProgressSender = mpsc::Sender<Result<BackupProgress, Status>>;
 
 impl Backup {
     /// Makes the backup. The returned value is the last message of the stream.
-    async fn make(&self, sender: &ProgressSender) -> Result<BackupProgress, Status> {
-        if self.target.exists() {
+    async fn make(&self, target: &Path, sender: &ProgressSender) -> Result<BackupProgress, Status> {
+        if target.exists() {
             return Err(Status::already_exists("there is a backup of that name"));
         }
+        let total = self.snapshot(|bytes, total| report(sender, bytes / 2, total)).await?;
+        let path = self.partial.display().to_string();
+        self.write_list(sender, total).await?;
+        self.finish(target).map_err(|error| failed(&path, &error))?;
+        let done = info(target).map_err(|error| failed(&path, &error))?;
+        let path = target.display().to_string();
+        Ok(BackupProgress { bytes: done.bytes, bytes_total: done.bytes, done: Some(done), path })
+    }
+
+    /// Copies or links the store, the ids and the keys. Returns an estimate of their size.
+    async fn snapshot(&self, progress: impl Fn(u64, u64)) -> Result<u64, Status> {
         remove(&self.partial).await;
         let path = self.partial.display().to_string();
         self.prepare().map_err(|error| failed(&path, &error))?;
@@ -183,16 +237,12 @@ impl Backup {
                 }
                 () = tokio::time::sleep(REPORT_INTERVAL) => {
                     let bytes = size(&self.partial).map_or(0, |(bytes, _)| bytes);
-                    report(sender, bytes.min(total) / 2, total);
+                    progress(bytes.min(total), total);
                 }
             }
         }
         self.copy_identity().map_err(|error| failed(&path, &error))?;
-        self.write_list(sender, total).await?;
-        self.finish().map_err(|error| failed(&path, &error))?;
-        let done = info(&self.target).map_err(|error| failed(&path, &error))?;
-        let path = self.target.display().to_string();
-        Ok(BackupProgress { bytes: done.bytes, bytes_total: done.bytes, done: Some(done), path })
+        Ok(total)
     }
 
     fn prepare(&self) -> io::Result<()> {
@@ -266,10 +316,10 @@ impl Backup {
     }
 
     /// Syncs the backup to disk, and renames it to its final name.
-    fn finish(&self) -> io::Result<()> {
+    fn finish(&self, target: &Path) -> io::Result<()> {
         File::open(&self.partial)?.sync_all()?;
-        fs::rename(&self.partial, &self.target)?;
-        match self.target.parent() {
+        fs::rename(&self.partial, target)?;
+        match target.parent() {
             Some(root) => File::open(root)?.sync_all(),
             None => Ok(()),
         }
@@ -338,69 +388,4 @@ fn failed(what: &str, error: &io::Error) -> Status {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use waystation_config::Config;
-
-    /// Makes empty backups below `root`, and returns their paths.
-    fn create_backups(root: &Path, names: impl Iterator<Item = usize>) -> Vec<PathBuf> {
-        let paths: Vec<_> = names.map(|name| root.join(format!("{name:04}"))).collect();
-        paths.iter().for_each(|path| fs::create_dir_all(path.join(STORE)).unwrap());
-        paths
-    }
-
-    #[test]
-    fn a_list_that_is_too_long_has_the_first_by_name() {
-        let root = tempfile::tempdir().unwrap();
-        // Folders list their entries in an order of their own.
-        create_backups(root.path(), (0..MAX_LISTED + 50).rev());
-        let listed: Vec<_> = list(root.path()).unwrap().into_iter().map(|backup| backup.name).collect();
-        let expected: Vec<_> = (0..MAX_LISTED).map(|name| format!("{name:04}")).collect();
-        assert_eq!(listed, expected);
-    }
-
-    #[test]
-    fn a_backup_that_is_deleted_meanwhile_is_left_out_of_the_list() {
-        let root = tempfile::tempdir().unwrap();
-        let found = create_backups(root.path(), 0..3);
-        fs::remove_dir_all(&found[1]).unwrap();
-        let listed: Vec<_> = describe(&found).unwrap().into_iter().map(|backup| backup.name).collect();
-        assert_eq!(listed, ["0000", "0002"]);
-    }
-
-    #[tokio::test]
-    async fn a_backup_replaces_the_partial_one_that_a_killed_node_has_left() {
-        let folder = tempfile::tempdir().unwrap();
-        let store = Arc::new(RocksStore::open(&folder.path().join(STORE)).unwrap());
-        let root = folder.path().join("backups");
-        let cluster = Config::from_pairs([]).unwrap().cluster;
-        let backup = |name| {
-            let (target, partial) = paths(&root, name, &"node".parse().unwrap(), &cluster);
-            let stop = CancellationToken::new();
-            Backup { store: store.clone(), identity_files: Vec::new(), target, partial, reserve: 0, stop }
-        };
-        backup("monday").prepare().unwrap();
-        backup("tuesday").make(&mpsc::channel(1).0).await.unwrap();
-        let left: Vec<_> = fs::read_dir(&root).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-        assert_eq!(left, ["tuesday"]);
-    }
-
-    #[test]
-    fn nodes_of_two_clusters_with_the_same_id_do_not_replace_each_others_partial_backup() {
-        let partial = |region: &str| {
-            let cluster = Config::from_pairs([("RELAY_REGION", region)]).unwrap().cluster;
-            paths(Path::new("backups"), "monday", &"node".parse().unwrap(), &cluster).1
-        };
-        assert_ne!(partial("eu"), partial("us"));
-    }
-
-    #[test]
-    fn names_are_no_paths() {
-        for good in ["a", "2026-11-21", "b_1.old", &"x".repeat(64)] {
-            assert!(check_name(good).is_ok(), "{good}");
-        }
-        for bad in ["", ".", "..", ".hidden", "../x", "a/b", "/a", "a b", "é", "-a", &"x".repeat(65)] {
-            assert!(check_name(bad).is_err(), "{bad}");
-        }
-    }
-}
+mod tests;

@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 
 use tonic::Status;
 
+use super::auth::Caller;
 use super::client::{Client, hash_of};
 use super::proto::{BlockInfo, BlockResponse, NodeFailure};
 use super::service::Service;
@@ -14,15 +15,32 @@ use waystation_cluster::replicated_records::MAX_BLOCKS;
 use waystation_platform::time;
 use waystation_security::blocklist::Target;
 
+/// Longest author, in bytes. With the longest name and reason, other regions still accept the record.
+const MAX_AUTHOR_BYTES: usize = 128;
+
 impl Service {
     /// Blocks a client for `seconds`, or indefinitely. The response lists the nodes that have not confirmed the block.
-    pub(super) async fn add_block(&self, client: Client, seconds: Option<u32>) -> Result<BlockResponse, Status> {
+    pub(super) async fn add_block(
+        &self,
+        client: Client,
+        seconds: Option<u32>,
+        by: Caller,
+    ) -> Result<BlockResponse, Status> {
         if seconds == Some(0) {
             return Err(Status::invalid_argument("leave the duration out for a block without an end"));
         }
         let since_ms = time::now().0;
         let until_ms = seconds.map(|seconds| since_ms + 1000 * u64::from(seconds));
-        let block = StoredBlock { kind: client.kind.to_owned(), name: client.name, since_ms, until_ms };
+        let mut author = by.name.unwrap_or_else(|| "local caller".to_owned());
+        author.truncate(author.floor_char_boundary(MAX_AUTHOR_BYTES));
+        let block = StoredBlock {
+            kind: client.kind.to_owned(),
+            name: client.name,
+            since_ms,
+            until_ms,
+            author,
+            reason: by.reason,
+        };
         let failures = self.replace_block(client.target, &block).await?;
         Ok(BlockResponse { block: Some(info(client.target, block, true)), failures })
     }
@@ -71,5 +89,7 @@ fn info(target: Target, block: StoredBlock, reveal: bool) -> BlockInfo {
         name,
         since_ms: block.since_ms,
         until_ms: block.until_ms.unwrap_or(0),
+        author: block.author,
+        reason: block.reason,
     }
 }

@@ -83,6 +83,13 @@ pub(super) fn hash_of(target: Target) -> String {
     hex::encode(digest_of(target).unwrap_or_else(|| DigestKey::of(&[b"network", target.to_string().as_bytes()])).0)
 }
 
+/// Returns the hash by which the audit trail shows a user. It never changes, and is that of a block of this key or
+/// subject. An id that looks like a hash or has a prefix is hashed as it is, because it is also erased as it is.
+#[must_use]
+pub fn user_hash(id: &str) -> String {
+    hex::encode(public_key(tidy(id)).map_or_else(|| DigestKey::of_subject(tidy(id)), |key| DigestKey::of_key(&key)).0)
+}
+
 /// The digest of a target that stands for one client, or `None` for a larger network.
 fn digest_of(target: Target) -> Option<DigestKey> {
     match target {
@@ -144,6 +151,10 @@ mod tests {
                 "{clients:?}"
             );
         }
+        for id in [&*lower, &upper, &base64, " 'alice'\r\n"] {
+            assert_eq!(user_hash(id), hash_of(Client::parse(id).unwrap().target));
+        }
+        assert_ne!(user_hash(&lower[..32]), lower[..32]);
         for text in ["", "192.0.2.0/33", "192.0.2.*", "192.0.2.1:80", "key:alice", &"x".repeat(257)] {
             assert!(Client::parse(text).is_err(), "{text}");
         }

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use futures::{Stream, stream};
+use futures::{Stream, StreamExt};
+use tokio_stream::wrappers::WatchStream;
 use tonic::Status;
 
 use super::auth::Caller;
@@ -12,18 +13,21 @@ use waystation_runtime::drain_state::{DrainOptions, Phase, Progress};
 
 impl Service {
     /// Returns the time-out of a drain: the request's, else that of the settings.
-    pub(super) fn drain_timeout(&self, request: &DrainRequest) -> Duration {
+    fn drain_timeout(&self, request: &DrainRequest) -> Duration {
         request.timeout_secs.map_or(self.parts.config.drain_timeout, |secs| Duration::from_secs(secs.into()))
     }
 
+    /// Describes a drain for the audit trail.
+    pub(super) fn describe_drain(&self, request: &DrainRequest) -> String {
+        let evacuates = if request.evacuate { ", and empties the node" } else { "" };
+        let stays = if request.stay { ", which stays up" } else { "" };
+        format!("within {} s{evacuates}{stays}", self.drain_timeout(request).as_secs())
+    }
+
     /// Starts a drain.
-    pub(super) fn begin_drain(
-        &self,
-        caller: &Caller,
-        timeout: Duration,
-        options: DrainOptions,
-    ) -> Result<DrainStatusResponse, Status> {
-        let begun = self.parts.drain.begin(&caller.to_string(), timeout, true, options);
+    pub(super) fn begin_drain(&self, caller: &Caller, request: &DrainRequest) -> Result<DrainStatusResponse, Status> {
+        let options = DrainOptions { evacuate: request.evacuate, stay: request.stay };
+        let begun = self.parts.drain.begin(&caller.to_string(), self.drain_timeout(request), true, options);
         begun.map_err(|error| Status::failed_precondition(error.to_string()))?;
         Ok(self.drain_progress())
     }
@@ -44,23 +48,9 @@ impl Service {
         message(&Progress { websockets, requests, ..self.parts.drain.now() })
     }
 
-    /// Streams the progress of the drain: now, and at each change until the node has left service or stops.
+    /// Streams the progress of the drain: now, and at each change.
     pub(super) fn drain_changes(&self) -> impl Stream<Item = Result<DrainStatusResponse, Status>> + Send + 'static {
-        let mut watch = self.parts.drain.watch();
-        let stop = self.parts.supervisor.token();
-        watch.mark_changed();
-        stream::unfold(Some((watch, stop)), |state| async {
-            let (mut watch, stop) = state?;
-            tokio::select! {
-                // The node stops as soon as it has left, and its clients wait for that last status.
-                biased;
-                changed = watch.changed() => changed.ok()?,
-                () = stop.cancelled() => return None,
-            }
-            let now = watch.borrow_and_update().clone();
-            let more = (now.phase != Phase::Left).then_some((watch, stop));
-            Some((Ok(message(&now)), more))
-        })
+        WatchStream::new(self.parts.drain.watch()).map(|progress| Ok(message(&progress)))
     }
 }
 

@@ -15,19 +15,21 @@ use tokio::net::TcpListener;
 use tokio::time::Sleep;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::either::Either;
+use tokio_util::sync::WaitForCancellationFutureOwned;
 use tonic::transport::server::Connected;
 
 use super::auth::Connection;
+use super::idle::{Activity, Connections, KEPT_CONNECTIONS};
 use waystation_observe::metrics::Counted;
 use waystation_observe::metrics::{Metrics, count};
 use waystation_platform::time::now;
 use waystation_runtime::listener::{Listener, Slot, Socket, secure};
 use waystation_runtime::supervisor::Supervisor;
-use waystation_security::certificate::{common_name, expiry};
+use waystation_security::certificate::{expiry, names};
 use waystation_security::reload::Reloaded;
 
 /// Most open connections, including those in their TLS handshake.
-pub const MAX_CONNECTIONS: usize = 64;
+pub const MAX_CONNECTIONS: usize = KEPT_CONNECTIONS + 16;
 
 /// Time-out for a TLS handshake, and then for the client's first bytes.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -44,6 +46,7 @@ pub struct Stream {
     connection: Connection,
     preface: Option<Preface>,
     expired: Option<Expired>,
+    evicted: Pin<Box<WaitForCancellationFutureOwned>>,
     /// Counts the connection in the metrics, and holds its slot.
     _counted: (Counted, Slot),
 }
@@ -62,6 +65,7 @@ struct Preface {
 pub fn incoming(
     listener: TcpListener,
     tls: Option<Reloaded<ServerConfig>>,
+    connections: Arc<Connections>,
     metrics: Arc<Metrics>,
     supervisor: &Supervisor,
     timeout: Duration,
@@ -69,9 +73,9 @@ pub fn incoming(
     let listener = Listener::new(listener, "cannot accept connections on the admin port");
     listener.incoming("operators' connections", supervisor, MAX_CONNECTIONS, move |tcp, address, slot| {
         let counted = (Counted::new(&metrics.admin.connections), slot);
-        let metrics = metrics.clone();
+        let (metrics, connections) = (metrics.clone(), connections.clone());
         secure(tcp, tls.as_ref().map(Reloaded::current), timeout).map(move |secured| match secured {
-            Ok(socket) => Some(Stream::new(socket, address, timeout, counted)),
+            Ok(socket) => Some(Stream::new(socket, address, connections.add(), timeout, counted)),
             Err(error) => {
                 count(&metrics.admin.refused, "tls");
                 tracing::debug!(%address, %error, "rejected a connection on the admin port");
@@ -82,14 +86,20 @@ pub fn incoming(
 }
 
 impl Stream {
-    fn new(socket: Socket, address: SocketAddr, timeout: Duration, counted: (Counted, Slot)) -> Self {
+    fn new(
+        socket: Socket,
+        address: SocketAddr,
+        activity: Arc<Activity>,
+        timeout: Duration,
+        counted: (Counted, Slot),
+    ) -> Self {
         let certificate = match &socket {
             Either::Left(_) => None,
             Either::Right(tls) => tls.get_ref().1.peer_certificates().and_then(|chain| chain.first()),
         };
-        let name = certificate.map(|leaf| common_name(leaf).unwrap_or_else(|| "without a name".to_owned()).into());
         Self {
-            connection: Connection { address, certificate: name },
+            evicted: Box::pin(activity.evicted.clone().cancelled_owned()),
+            connection: Connection { address, certificate: certificate.map(|leaf| names(leaf).into()), activity },
             preface: Some(Preface { missing: PREFACE_BYTES, timeout: Box::pin(tokio::time::sleep(timeout)) }),
             expired: certificate.and_then(|leaf| expired(leaf, address)),
             socket,
@@ -121,6 +131,9 @@ impl AsyncRead for Stream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.expired.as_mut().is_some_and(|expired| expired.as_mut().poll(cx).is_ready()) {
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::PermissionDenied, "the certificate has expired")));
+        }
+        if self.evicted.as_mut().poll(cx).is_ready() {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         let before = buf.filled().len();
         let read = Pin::new(&mut self.socket).poll_read(cx, buf);
@@ -189,8 +202,14 @@ mod tests {
             let config = Reloaded::new("certificates", files.to_vec(), pem::server).unwrap();
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = listener.local_addr().unwrap();
-            let accepted =
-                incoming(listener, Some(config), Metrics::new(), &Supervisor::new(), Duration::from_secs(60));
+            let accepted = incoming(
+                listener,
+                Some(config),
+                Arc::default(),
+                Metrics::new(),
+                &Supervisor::new(),
+                Duration::from_secs(60),
+            );
 
             let mut roots = RootCertStore::empty();
             roots.add(certificate.der().clone()).unwrap();
@@ -248,7 +267,7 @@ mod tests {
         let (clock, metrics) = (Clock::hold(), Metrics::new());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let accepted = incoming(listener, None, metrics.clone(), &Supervisor::new(), HANDSHAKE_TIMEOUT);
+        let accepted = incoming(listener, None, Arc::default(), metrics.clone(), &Supervisor::new(), HANDSHAKE_TIMEOUT);
         let (_, health) = tonic_health::server::health_reporter();
         tokio::spawn(Server::builder().add_service(health).serve_with_incoming(accepted));
 

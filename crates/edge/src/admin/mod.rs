@@ -2,20 +2,23 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `listener`, `auth` | accepts connections; authenticates calls |
-//! | `service` | implements each call in a few lines |
+//! | `listener`, `idle` | accepts connections; closes idle ones |
+//! | `auth`, `gate` | authenticates calls; checks their roles and writes the audit trail |
+//! | `service` | gives each call its role, and implements it in a few lines |
 //! | `status`, `problems`, `dismiss`, `members`, `clusters`, `drain`, `settings`, `backups`, `verify`, `offload`, `certificates` | the work of the calls |
 //! | `sessions`, `allocations` | the same of calls that list and end what clients have |
 //! | `nodes`, `vitals` | the same of calls that ask other nodes, and this node's answers to theirs |
 //! | `senders`, `blocks`, `erase`, `compact` | the same of calls for incidents and erasure, which act on all nodes |
 //! | `release`, `regions` | releases a name; passes commands to federated clusters, and carries out theirs |
 //! | `client` | reads the keys, subjects and networks that operators name |
+//! | `archive` | streams a backup |
 //! | `watch` | streams the changes of a list |
 //! | `proto`, `names` | the generated messages; their enumerations as words |
 //!
-//! Calls change the node only through its services. Each call that changes something is logged with its caller.
+//! Calls change the node only through its services.
 
 mod allocations;
+mod archive;
 mod auth;
 mod backups;
 mod blocks;
@@ -26,6 +29,8 @@ mod compact;
 mod dismiss;
 mod drain;
 mod erase;
+mod gate;
+mod idle;
 mod listener;
 mod members;
 pub mod names;
@@ -75,6 +80,8 @@ use waystation_store::RocksStore;
 use waystation_turn::TurnServer;
 use waystation_vault::VaultService;
 
+pub use auth::MAX_REASON_BYTES;
+pub use client::user_hash;
 pub use dismiss::{DismissError, Dismissals, Dismissed};
 pub use settings::Settings;
 pub use status::RecordCounts;
@@ -171,11 +178,13 @@ pub fn serve(parts: AdminParts, listener: TcpListener) -> BoxFuture<'static, Res
         let supervisor = parts.supervisor.clone();
         let metrics = parts.metrics.clone();
         let stop = parts.supervisor.token();
-        let settings = parts.config.admin.clone();
+        let (tls, connections) = (parts.config.admin.tls.clone(), Arc::<idle::Connections>::default());
+        supervisor.spawn_until_stopped("idle admin connections", connections.clone().evict(metrics.clone()));
         let readiness = parts.readiness.clone();
-        let auth = Auth::new(settings.token, settings.secondary_token, metrics.clone());
+        let auth = Auth::new(&parts.config, metrics.clone());
         let (health, checks) = tonic_health::server::health_reporter();
-        let accepted = listener::incoming(listener, settings.tls, metrics, &supervisor, listener::HANDSHAKE_TIMEOUT);
+        let accepted =
+            listener::incoming(listener, tls, connections.clone(), metrics, &supervisor, listener::HANDSHAKE_TIMEOUT);
         // The library initially reports "serving".
         set_health(&health, readiness.is_ready()).await;
         supervisor.spawn_until_stopped("health of the operators' port", report_health(readiness, health));
@@ -184,13 +193,20 @@ pub fn serve(parts: AdminParts, listener: TcpListener) -> BoxFuture<'static, Res
                 .register_encoded_file_descriptor_set(proto::DESCRIPTORS)
                 .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         };
-        let service = Service::new(parts);
+        let service = Service::new(parts, connections);
         service.parts.cluster.services.admin.fill(service.clone());
         let admin = AdminServer::from_arc(service).max_decoding_message_size(MAX_CALL_BYTES);
+        let track = |routes: tonic::service::Routes| {
+            tower::service_fn(move |request: http::Request<tonic::body::Body>| {
+                let activity = request.extensions().get::<auth::Connection>().map(|it| it.activity.clone());
+                idle::track(routes.clone(), activity, request)
+            })
+        };
         let serving = tonic::transport::Server::builder()
             .max_concurrent_streams(MAX_CALLS)
             .http2_keepalive_interval(Some(KEEPALIVE.0))
             .http2_keepalive_timeout(Some(KEEPALIVE.1))
+            .layer(tower::layer::layer_fn(track))
             // The health service needs no token: probes have none, and it reveals no more than `/ready`.
             .add_service(checks)
             .add_service(InterceptedService::new(reflection().build_v1()?, auth.clone()))

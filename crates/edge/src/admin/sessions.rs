@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use tonic::Status;
 
+use super::client::user_hash;
 use super::names::label;
+use super::proto::purge_mailbox_request::Mailbox as Purged;
 use super::proto::{
     self, ListMailboxesRequest, ListMailboxesResponse, ListSessionsRequest, ListSessionsResponse, Mailbox, Session,
 };
@@ -37,18 +39,12 @@ struct Cursor {
 impl Cursor {
     const START: Self = Self { service: 0, part: 0, after: 0 };
 
-    fn parse(token: &str) -> Result<Self, Status> {
-        if token.is_empty() {
-            return Ok(Self::START);
-        }
-        let read = || {
-            let mut numbers = token.split('.');
-            let service = numbers.next()?.parse().ok()?;
-            let part = numbers.next()?.parse().ok()?;
-            let after = numbers.next()?.parse().ok()?;
-            numbers.next().is_none().then_some(Self { service, part, after })
-        };
-        read().ok_or_else(|| Status::invalid_argument("page_token is not one that a page ended with"))
+    fn parse(token: &str) -> Option<Self> {
+        let mut numbers = token.split('.');
+        let service = numbers.next()?.parse().ok()?;
+        let part = numbers.next()?.parse().ok()?;
+        let after = numbers.next()?.parse().ok()?;
+        numbers.next().is_none().then_some(Self { service, part, after })
     }
 
     fn token(self) -> String {
@@ -60,7 +56,7 @@ impl Service {
     /// Returns one page of sessions.
     pub(super) fn sessions(&self, request: &ListSessionsRequest) -> Result<ListSessionsResponse, Status> {
         let size = page_size(request.page_size);
-        let mut cursor = Cursor::parse(&request.page_token)?;
+        let mut cursor = self.page_start(&request.page_token, Cursor::parse)?.unwrap_or(Cursor::START);
         let mut sessions = Vec::new();
         let mut last = None;
         while let Some(service) = SERVICES.get(cursor.service) {
@@ -79,7 +75,7 @@ impl Service {
                 sessions.push(self.session(*service, info, request.reveal_ids));
             }
             if is_more {
-                let next_page_token = last.map(Cursor::token).unwrap_or_default();
+                let next_page_token = last.map(|last| last.token() + &self.suffix).unwrap_or_default();
                 return Ok(ListSessionsResponse { sessions, next_page_token });
             }
             cursor = Cursor { part: cursor.part + 1, after: 0, ..cursor };
@@ -87,15 +83,30 @@ impl Service {
         Ok(ListSessionsResponse { sessions, next_page_token: String::new() })
     }
 
+    /// Parses a page token of this process. The first page has none.
+    pub(super) fn page_start<T>(&self, token: &str, parse: fn(&str) -> Option<T>) -> Result<Option<T>, Status> {
+        let invalid = || Status::invalid_argument("page_token is not one that a page of this node ended with");
+        (!token.is_empty()).then(|| token.strip_suffix(&self.suffix).and_then(parse).ok_or_else(invalid)).transpose()
+    }
+
+    /// Describes a session for the audit trail, with the hash of its user.
+    pub(super) fn describe_session(&self, id: &str) -> Result<String, Status> {
+        let (number, service) = parse_id(id, &self.suffix)?;
+        let next = |part| self.sessions_in(service, PageQuery { part, after: number.saturating_sub(1), limit: 1 });
+        let found = (0..self.parts_of(service)).flat_map(next).find(|info| info.number == number);
+        Ok(found.map_or_else(|| id.to_owned(), |info| format!("{id} of {}", user_hash(&info.name))))
+    }
+
     /// Ends a session.
-    pub(super) fn disconnect(&self, service: proto::Service, number: u64, cut: bool) -> Result<(), Status> {
+    pub(super) fn disconnect(&self, id: &str, cut: bool) -> Result<(), Status> {
+        let (number, service) = parse_id(id, &self.suffix)?;
         let found = match service {
             proto::Service::Vault => self.parts.vault.disconnect(number, cut),
             proto::Service::Mailbox => self.parts.mailbox.disconnect(number, cut),
             proto::Service::P2p => self.parts.p2p.as_ref().is_some_and(|p2p| p2p.disconnect(number)),
             proto::Service::Unspecified => false,
         };
-        found.then_some(()).ok_or_else(|| Status::not_found("there is no session of that id at this node"))
+        found.then_some(()).ok_or_else(no_session)
     }
 
     /// Returns the largest mailboxes.
@@ -141,7 +152,7 @@ impl Service {
     fn session(&self, service: proto::Service, info: SessionInfo, reveal: bool) -> Session {
         let name = |name: String| if reveal || name.is_empty() { name } else { self.pseudonym(&name) };
         Session {
-            id: session_id(service, info.number),
+            id: session_id(service, info.number, &self.suffix),
             service: service.into(),
             name: name(info.name),
             mailbox: name(info.mailbox),
@@ -171,31 +182,41 @@ pub(super) fn page_size(requested: u32) -> usize {
     }
 }
 
-/// Formats a session's id, such as `vault-17`.
-pub(super) fn session_id(service: proto::Service, number: u64) -> String {
-    format!("{}-{number}", label(service.as_str_name(), "SERVICE_"))
+/// Formats a session's id, such as `vault-17-5f3a09c2`.
+fn session_id(service: proto::Service, number: u64, suffix: &str) -> String {
+    format!("{}-{number}{suffix}", label(service.as_str_name(), "SERVICE_"))
 }
 
-/// Parses a session's id.
-pub(super) fn parse_id(text: &str) -> Result<(u64, proto::Service), Status> {
-    let read = || {
-        let (service, number) = text.split_once('-')?;
+/// Parses the id of a session of the process with this suffix.
+fn parse_id(text: &str, suffix: &str) -> Result<(u64, proto::Service), Status> {
+    let read = text.split_once('-').and_then(|(service, rest)| {
         let service = SERVICES.into_iter().find(|other| label(other.as_str_name(), "SERVICE_") == service)?;
-        Some((number.parse().ok()?, service))
-    };
-    read().ok_or_else(|| Status::invalid_argument("a session's id is like vault-17 or mailbox-5: see ListSessions"))
+        Some((rest.split('-').next()?.parse().ok()?, service))
+    });
+    let invalid = || Status::invalid_argument("a session's id is like vault-17-5f3a09c2: see ListSessions");
+    let (number, service) = read.ok_or_else(invalid)?;
+    (text == session_id(service, number, suffix)).then_some((number, service)).ok_or_else(no_session)
 }
 
-/// Returns the key of the mailbox with this routing id.
-pub(super) fn mailbox_named(routing_id: &str) -> Result<MailboxKey, Status> {
-    match routing_id.len() {
-        1..=MAX_NAME_BYTES => Ok(MailboxKey::blobs(routing_id)),
-        _ => Err(Status::invalid_argument(format!("routing_id must have 1 to {MAX_NAME_BYTES} bytes"))),
-    }
+fn no_session() -> Status {
+    Status::not_found("there is no session of that id at this node")
+}
+
+/// Returns the mailbox that a request names, and its description for the audit trail.
+pub(super) fn mailbox(request: &proto::PurgeMailboxRequest) -> Result<(MailboxKey, String), Status> {
+    let (key, user) = match &request.mailbox {
+        Some(Purged::RoutingId(id)) if !(1..=MAX_NAME_BYTES).contains(&id.len()) => {
+            return Err(Status::invalid_argument(format!("routing_id must have 1 to {MAX_NAME_BYTES} bytes")));
+        }
+        Some(Purged::RoutingId(id)) => (MailboxKey::blobs(id), format!(" of {}", user_hash(id))),
+        Some(Purged::Hash(hash)) => (mailbox_hashed(hash)?, String::new()),
+        None => return Err(Status::invalid_argument("name a mailbox, by its routing_id or its hash")),
+    };
+    Ok((key, hex::encode(key.0) + &user))
 }
 
 /// Returns the key of the mailbox with this hash.
-pub(super) fn mailbox_hashed(hash: &str) -> Result<MailboxKey, Status> {
+fn mailbox_hashed(hash: &str) -> Result<MailboxKey, Status> {
     let mut key = [0; 32];
     let read = hex::decode_to_slice(hash, &mut key);
     read.map(|()| MailboxKey(key)).map_err(|_| Status::invalid_argument("hash must be 64 hexadecimal digits"))
@@ -208,15 +229,16 @@ mod tests {
     #[test]
     fn only_ids_and_tokens_of_this_relay_are_parsed() {
         for service in SERVICES {
-            assert_eq!(parse_id(&session_id(service, 17)).unwrap(), (17, service));
+            assert_eq!(parse_id(&session_id(service, 17, "-a"), "-a").unwrap(), (17, service));
         }
-        for bad in ["", "vault", "vault-", "vault-x", "17", "unspecified-1", "SERVICE_VAULT-1"] {
-            assert!(parse_id(bad).is_err(), "{bad}");
+        for bad in ["", "vault", "vault-", "vault-x", "vault-1", "vault-1-b", "17", "unspecified-1", "SERVICE_VAULT-1"]
+        {
+            assert!(parse_id(bad, "-a").is_err(), "{bad}");
         }
         let cursor = Cursor { service: 1, part: 63, after: u64::MAX };
         assert_eq!(Cursor::parse(&cursor.token()).unwrap(), cursor);
         for bad in ["1", "1.2", "1.2.x", "1.2.3.4", "-1.2.3"] {
-            assert!(Cursor::parse(bad).is_err(), "{bad}");
+            assert!(Cursor::parse(bad).is_none(), "{bad}");
         }
         assert!(mailbox_hashed(&"0".repeat(63)).is_err() && mailbox_hashed(&"0".repeat(64)).is_ok());
     }
