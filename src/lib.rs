@@ -13,6 +13,7 @@
 #[doc(hidden)]
 pub mod admin_client;
 pub mod cli;
+mod kubernetes;
 pub mod node;
 
 #[doc(inline)]

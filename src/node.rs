@@ -56,6 +56,7 @@ mod record_count;
 mod record_sweep;
 mod reload;
 mod replaced_relays;
+mod scale_down;
 mod serving;
 mod settings;
 mod start;

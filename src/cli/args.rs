@@ -121,6 +121,13 @@ pub(super) enum Command {
     /// The default rate limits would refuse most of the load, so start the relay with higher ones, such as
     /// RELAY_VAULT_RATE_LIMIT=10000000 RELAY_CONNECTION_RATE_LIMIT=100000000 RELAY_ADDRESS_RATE_LIMIT=100000000.
     Bench(waystation_bench::args::BenchArgs),
+    /// Generate the keys that Secrets of this pod's namespace lack. The Helm chart runs this in a Job.
+    #[command(hide = true)]
+    KubernetesSecrets {
+        /// The keys that must exist.
+        #[arg(value_name = "SECRET/KEY", required = true)]
+        keys: Vec<String>,
+    },
     /// Print the table of settings in Markdown.
     #[command(hide = true)]
     Settings {

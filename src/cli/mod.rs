@@ -19,7 +19,7 @@ use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::process::ExitCode;
 
-use crate::node;
+use crate::{kubernetes, node};
 use args::{Arguments, Command};
 use health::Probe;
 use waystation_cluster::view::Superseded;
@@ -94,6 +94,7 @@ fn dispatch(arguments: Arguments, environment: BTreeMap<String, OsString>) -> Re
             }
         }
         Command::Bench(bench) => block_on(async { bench.run().await.map_err(anyhow::Error::from) })?,
+        Command::KubernetesSecrets { keys } => block_on(kubernetes::ensure_secrets(&keys, &environment))?,
         Command::Settings { grouped: false } => say!("{}", table::markdown().trim_end()),
         Command::Settings { grouped: true } => say!("{}", table::grouped_markdown().trim_end()),
     }

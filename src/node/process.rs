@@ -9,7 +9,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::greeting::{self, Greeting};
 use super::live_settings::LiveSettings;
-use super::{Node, StartError, data_dir, identity, memory, open_files, startup_warnings};
+use super::{Node, StartError, data_dir, identity, memory, open_files, scale_down, startup_warnings};
 use waystation_config::{Config, LogFormat, Service, ServiceSet};
 use waystation_edge::admin::Settings;
 use waystation_observe::logs;
@@ -143,7 +143,7 @@ async fn run(config: &Config, signals: &mut Signals) -> anyhow::Result<()> {
     }
     tracing::info!("leaving service");
     signals.is_draining = true;
-    let drained = drain(&node, signals.next(&settings)).await;
+    let drained = drain(&node, config, signals.next(&settings)).await;
     if let Ok(false) = drained {
         tracing::warn!("received a second signal while draining: stopping at once");
         node.abort().await;
@@ -178,12 +178,16 @@ async fn failure(node: &Node) -> anyhow::Error {
 ///
 /// # Errors
 /// If a task fails meanwhile, its name and the reason. A failure stops all tasks, so the drain would never end.
-async fn drain(node: &Node, interrupted: impl Future<Output = ()>) -> anyhow::Result<bool> {
+async fn drain(node: &Node, config: &Config, interrupted: impl Future<Output = ()>) -> anyhow::Result<bool> {
+    let leaving = async {
+        scale_down::evacuate_if_removed(node, config).await;
+        node.drain().await;
+    };
     tokio::select! {
         // The end of all tasks can also end the drain.
         biased;
         reason = node.supervisor.failed() => anyhow::bail!("{reason}"),
-        () = node.drain() => Ok(true),
+        () = leaving => Ok(true),
         () = interrupted => Ok(false),
     }
 }
@@ -268,7 +272,9 @@ mod tests {
         let node = start(&[]).await;
         node.supervisor.spawn("broken", async { Err("disk is full") });
         node.failed().await;
-        let drained = tokio::time::timeout(Duration::from_secs(30), drain(&node, std::future::pending())).await;
+        let config = Config::from_pairs([]).unwrap();
+        let drained =
+            tokio::time::timeout(Duration::from_secs(30), drain(&node, &config, std::future::pending())).await;
         let reason = drained.expect("the drain goes on").unwrap_err().to_string();
         assert_eq!(reason, "broken: disk is full");
         node.abort().await;

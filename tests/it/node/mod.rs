@@ -9,6 +9,7 @@ mod metrics; // metrics and their second port
 mod noise_key; // the relay's public key
 mod process; // output, log, signals and open files
 mod proxies; // the port for clients, behind proxies
+mod scale_down; // pods that evacuate when they are removed
 mod services; // nodes that serve only some services
 mod system; // signals, output that nobody reads, and a network without IPv6
 mod terminal; // the last lines of a start on a terminal
