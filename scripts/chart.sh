@@ -7,7 +7,7 @@
 #
 # usage: [BINARY=FILE] chart.sh [update]
 #   BINARY   the waystation that reads the configuration [default: the one that was built last]
-#   update   write what the chart's README and schema take from values.yaml and from the relay's settings, and check nothing
+#   update   write what the chart's schema takes from values.yaml and from the relay's settings, and check nothing
 set -euo pipefail
 
 KUBERNETES=1.34.3

@@ -1,9 +1,9 @@
-# A comment that begins with "--" describes the value below it. README.md and values.schema.json take these
+# A comment that begins with "--" describes the value below it. values.schema.json takes these
 # descriptions from here: after a change, type `scripts/chart.sh update`.
 
 ## Nodes
 
-# -- Number of nodes, for each database if there are several. Without PostgreSQL, [evacuate nodes](#remove-nodes) before you lower it
+# -- Number of nodes, for each database if there are several. Lowering it [evacuates nodes](README.md#remove-nodes)
 replicaCount: 1
 # -- Allow an upgrade or an installation that leaves blobs on claims that no node mounts, or in a database that no node uses
 leaveBlobsBehind: false
@@ -11,10 +11,12 @@ leaveBlobsBehind: false
 region: default
 # -- Any `RELAY_…` [setting of the relay](../../docs/settings.md) that has no value of its own. Lists may be YAML lists, and `$(POD_NAME)`, `$(POD_INDEX)` and `$(POD_IP)` are replaced in each pod
 settings: {}
-# -- Rates and quotas that you can [change without a restart](#reload-limits). They are written like `settings`, and override them
+# -- Rates and quotas that you can [change without a restart](README.md#reload-limits). They are written like `settings`, and override them
 limits: {}
 # -- Seconds that a stopping node waits for open requests, circuits and calls
 drainTimeoutSeconds: 60
+# -- Seconds that a removed node has to hand over its blobs. With 0, it does not try, and gets no Role and no token
+evacuationTimeoutSeconds: 480
 # -- Seconds that a stopping node keeps accepting clients, so that load balancers can catch up
 preStopSleepSeconds: 5
 # -- Address to listen on. Use `0.0.0.0` if the machines have no IPv6
@@ -36,10 +38,13 @@ imagePullSecrets: []
 
 ## Storage
 
+# -- Mount the volumes without running nodes, to [restore a backup](README.md#back-up-and-restore)
+restoring: false
+
 persistence:
   # -- Give each node a volume claim. Without one, the libp2p key is lost with its pod, and so are blobs unless they are in PostgreSQL
   enabled: true
-  # -- Size of each claim. Without PostgreSQL, blobs can use 80% of it, less a reserve. To change it, see [Enlarge volumes](#enlarge-volumes)
+  # -- Size of each claim. Without PostgreSQL, blobs can use 80% of it, less a reserve. To change it, see [Enlarge volumes](README.md#enlarge-volumes)
   size: 10Gi
   # -- Storage class; unset: the cluster's default; `-`: none, for volumes that exist already
   storageClass: ""
@@ -47,11 +52,11 @@ persistence:
   accessModes: [ReadWriteOnce]
   # -- Whether claims stay when the release is uninstalled: `Retain` or `Delete`
   whenDeleted: Retain
-  # -- Whether the claims of removed nodes stay: `Retain` or `Delete`
+  # -- Whether the claims of removed nodes stay: `Retain`, or `Delete` with PostgreSQL
   whenScaled: Retain
 
 postgres:
-  # -- Secret with the URL of a database, in which the nodes then keep their blobs: see [PostgreSQL](#postgresql)
+  # -- Secret with the URL of a database, in which the nodes then keep their blobs: see [PostgreSQL](README.md#postgresql)
   existingSecret: ""
   # -- Key of the URL in that Secret
   key: uri
@@ -60,17 +65,17 @@ postgres:
     caSecret: ""
     # -- Secret with `tls.crt` and `tls.key`, if the server asks nodes for a certificate
     clientSecret: ""
-  # -- Keep only the first node on the database, to [move out](#move-out-of-postgresql)
+  # -- Keep only the first node on the database, to [move out](README.md#move-out-of-postgresql)
   movingOut: false
-  # -- [Further databases](#several-databases) by name, each with nodes of its own. An entry takes `existingSecret`, `key` and `tls` as above, and may override `replicaCount` and `settings`
+  # -- [Further databases](README.md#several-databases) by name, each with nodes of its own. An entry takes `existingSecret`, `key` and `tls` as above, and may override `replicaCount` and `settings`
   databases: {}
 
 ## Secrets
 
 clusterSecret:
-  # -- Secret with `cluster-secret` (at least 16 bytes), which authenticates the nodes. Unset: the chart generates one. Always set it for [Argo CD](#gitops)
+  # -- Secret with `cluster-secret` (at least 16 bytes), which authenticates the nodes. Unset: the chart generates one
   existingSecret: ""
-  # -- Accept `cluster-secondary-secret` of the same Secret as well, [to replace the secret](#replace-a-secret)
+  # -- Accept `cluster-secondary-secret` of the same Secret as well, [to replace the secret](README.md#replace-a-secret)
   secondary: false
 
 ## Clients
@@ -96,7 +101,7 @@ service:
   appProtocol: ""
 
 tls:
-  # -- Domains for which the nodes get certificates by ACME: see [TLS](#tls)
+  # -- Domains for which the nodes get certificates by ACME: see [TLS](README.md#tls)
   domains: []
   # -- Secret with `tls.crt` and `tls.key`, with which the nodes serve TLS, instead of `tls.domains`
   existingSecret: ""
@@ -110,7 +115,7 @@ tls:
   containerPort: 8443
 
 vault:
-  # -- Serve vaults and agents: see [Only some services](#only-some-services)
+  # -- Serve vaults and agents: see [Only some services](README.md#only-some-services)
   enabled: true
 
 mailbox:
@@ -142,11 +147,11 @@ httpRoute:
 ## Tokens and push
 
 auth:
-  # -- Admit only clients with a token to mailboxes and vaults: see [Admit your users only](#admit-your-users-only)
+  # -- Admit only clients with a token to mailboxes and vaults: see [Admit your users only](README.md#admit-your-users-only)
   enabled: false
   # -- Secret with `auth-secret` (text of at least 32 bytes), which signs tokens. Without it, `auth.discovery` or `auth.jwks`, the chart generates one
   existingSecret: ""
-  # -- Accept `auth-secondary-secret` of the same Secret as well, [to replace the secret](#replace-the-secret-of-tokens)
+  # -- Accept `auth-secondary-secret` of the same Secret as well, [to replace the secret](README.md#replace-the-secret-of-tokens)
   secondary: false
   # -- Find the public keys of each `auth.issuer` by OpenID discovery
   discovery: false
@@ -167,7 +172,7 @@ auth:
   services: []
 
 webPush:
-  # -- Your `mailto:` or `https:` URL for push services, which switches Web Push on: see [Wake devices](#wake-devices)
+  # -- Your `mailto:` or `https:` URL for push services, which switches Web Push on: see [Wake devices](README.md#wake-devices)
   contact: ""
   # -- Secret with `web-push-key`, the private VAPID key (32 bytes in base64 or base64url). Unset: the nodes generate and store one
   existingSecret: ""
@@ -183,7 +188,7 @@ federation:
   callers: []
   # -- Secret with `federation-secret`, which must be the same in all regions
   existingSecret: ""
-  # -- Accept `federation-secondary-secret` of the same Secret as well, [to replace the secret](#replace-a-secret)
+  # -- Accept `federation-secondary-secret` of the same Secret as well, [to replace the secret](README.md#replace-a-secret)
   secondary: false
   tls:
     # -- Secret with `tls.crt`, `tls.key` and `ca.crt`, instead of a shared secret
@@ -236,9 +241,9 @@ p2p:
     loadBalancerSourceRanges: []
 
 turn:
-  # -- Serve TURN on each node. Needs public addresses, so set `hostNetwork` as well: see [TURN](#turn)
+  # -- Serve TURN on each node. Needs public addresses, so set `hostNetwork` as well: see [TURN](README.md#turn)
   enabled: false
-  # -- Secret with `turn-secret` (at least 16 bytes), which signs credentials for the nodes or [another TURN server](#turn). Unset: derived from the cluster secret
+  # -- Secret with `turn-secret` (at least 16 bytes), which signs credentials for the nodes or [another TURN server](README.md#turn). Unset: derived from the cluster secret
   existingSecret: ""
   # -- Where clients reach the TURN server: a host name or an IP address. Unset: each node advertises its own address
   publicHost: ""
@@ -266,7 +271,9 @@ admin:
   enabled: false
   # -- Secret with `admin-token` (at least 16 characters). Without it or certificates, the chart generates one
   existingSecret: ""
-  # -- Accept `admin-secondary-token` of the same Secret as well, [to replace the token](#replace-a-secret)
+  # -- Secret with `admin-roles`, which names [readers and operators](../../docs/administration.md#roles)
+  rolesSecret: ""
+  # -- Accept `admin-secondary-token` of the same Secret as well, [to replace the token](README.md#replace-a-secret)
   secondary: false
   tls:
     # -- Secret with `tls.crt`, `tls.key` and `ca.crt`. Operators then need a certificate from that authority
@@ -309,7 +316,7 @@ metrics:
 autoscaling:
   # -- Add nodes under load
   enabled: false
-  # -- Also remove nodes, one every five minutes. Needs PostgreSQL, because their blobs would otherwise stay behind
+  # -- Also remove nodes, one every five minutes. Needs PostgreSQL
   scaleDown: false
   # -- Minimum number of nodes, for each database if there are several
   minReplicas: 3
@@ -382,8 +389,6 @@ resources:
 # -- Security context of the pods; the default fits the `restricted` standard
 podSecurityContext:
   runAsNonRoot: true
-  runAsUser: 65532
-  runAsGroup: 65532
   fsGroup: 65532
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
@@ -401,6 +406,20 @@ hostNetwork: false
 nameOverride: ""
 # -- Name of all objects; unset: derived from the release name
 fullnameOverride: ""
+serviceAccount:
+  # -- Create a service account for the pods
+  create: false
+  # -- Its name; unset: that of the StatefulSet if it is created, and otherwise `default`
+  name: ""
+  # -- Its annotations, such as a cloud role
+  annotations: {}
+  # -- Mount its token in all containers
+  automount: false
+merge:
+  # -- `metadata` and `spec` to [merge into the pods](README.md#adapt-the-pods)
+  pod: {}
+  # -- The same for each StatefulSet
+  statefulSet: {}
 # -- Labels of all objects
 commonLabels: {}
 # -- Labels of the pods

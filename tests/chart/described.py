@@ -1,6 +1,5 @@
 """The values of the chart with their descriptions, from the comments in values.yaml."""
 
-import json
 import re
 from dataclasses import dataclass
 from typing import Any
@@ -9,52 +8,30 @@ import yaml
 
 from paths import CHART
 
-SECTION = "## "
 DESCRIPTION = "# -- "
 KEY = re.compile(r"^( *)([A-Za-z][A-Za-z0-9]*):")
 
 
 @dataclass(frozen=True)
 class Value:
-    section: str
     path: tuple[str, ...]
-    default: Any
     description: str
-
-    @property
-    def name(self) -> str:
-        return ".".join(self.path)
-
-    @property
-    def default_text(self) -> str:
-        if self.default in ("", None):
-            return "unset"
-        return self.default if isinstance(self.default, str) else json.dumps(self.default)
 
 
 def described_values() -> list[Value]:
     """Every value with a description, in the order of values.yaml."""
     text = (CHART / "values.yaml").read_text(encoding="utf-8")
-    defaults = yaml.safe_load(text)
-    values, path, section, description = [], (), "", ""
+    values, path, description = [], (), ""
     for line in text.splitlines():
         key = KEY.match(line)
-        if line.startswith(SECTION):
-            section = line.removeprefix(SECTION)
-        elif line.lstrip().startswith(DESCRIPTION):
+        if line.lstrip().startswith(DESCRIPTION):
             description = line.lstrip().removeprefix(DESCRIPTION)
         elif key:
             # Two spaces for each level.
             path = (*path[: len(key[1]) // 2], key[2])
             if description:
-                values.append(Value(section, path, lookup(defaults, path), description))
+                values.append(Value(path, description))
             description = ""
-    return values
-
-
-def lookup(values: dict, path: tuple[str, ...]) -> Any:
-    for key in path:
-        values = values[key]
     return values
 
 

@@ -1,41 +1,15 @@
-"""The parts of the chart's README and schema that are made from other files."""
+"""The parts of the chart's schema that are made from other files."""
 
 import json
 import re
-from itertools import groupby
-from pathlib import Path
 from typing import Any
 
 from described import described_values
 from paths import CHART
 from settings import settings_schema
 
-README = CHART / "README.md"
 SCHEMA = CHART / "values.schema.json"
-TABLE = re.compile(r"(<!-- values -->\n).*?(<!-- /values -->)", re.DOTALL)
 LINK = re.compile(r"\[([^\]]*)\]\([^)]*\)")
-
-
-def generated_files() -> dict[Path, str]:
-    """Each file with generated parts, as it should be."""
-    return {README: readme(), SCHEMA: schema()}
-
-
-def readme() -> str:
-    return TABLE.sub(lambda markers: markers[1] + value_tables() + markers[2], README.read_text(encoding="utf-8"))
-
-
-def value_tables() -> str:
-    lines = []
-    for section, values in groupby(described_values(), key=lambda value: value.section):
-        lines += [f"### {section}", "", "| Value | Default | Meaning |", "| --- | --- | --- |"]
-        lines += [f"| `{value.name}` | {default_cell(value.default_text)} | {value.description} |" for value in values]
-        lines.append("")
-    return "\n".join(lines)
-
-
-def default_cell(text: str) -> str:
-    return text if text == "unset" else f"`{text}`"
 
 
 def schema() -> str:

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import api
 from check import Check
 from checks import (
+    adapted,
     applications,
     configuration,
     databases,
@@ -32,6 +33,7 @@ PARTS = [
     postgres,
     databases,
     applications,
+    adapted,
 ]
 CHECKS: list[Check] = [check for part in PARTS for check in part.CHECKS]
 

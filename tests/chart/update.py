@@ -1,6 +1,5 @@
-"""Writes the generated parts of the chart's README and schema."""
+"""Writes the generated parts of the chart's schema."""
 
-from generated import generated_files
+from generated import SCHEMA, schema
 
-for path, text in generated_files().items():
-    path.write_text(text, encoding="utf-8", newline="\n")
+SCHEMA.write_text(schema(), encoding="utf-8")

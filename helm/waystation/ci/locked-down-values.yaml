@@ -3,6 +3,7 @@ replicaCount: 3
 admin:
   enabled: true
   secondary: true
+  rolesSecret: roles
 networkPolicy:
   enabled: true
   clients:
@@ -16,3 +17,13 @@ networkPolicy:
       ports: [{port: 443}]
 p2p:
   enabled: false
+serviceAccount: {create: true}
+merge:
+  pod:
+    spec:
+      dnsConfig: {options: [{name: ndots, value: "2"}]}
+extraObjects:
+  - apiVersion: v1
+    kind: Secret
+    metadata: {name: roles}
+    stringData: {admin-roles: reader token dashboard only-an-example-of-a-token}

@@ -8,7 +8,7 @@
 {{- end -}}
 
 {{- define "waystation.checkGroup" -}}
-{{- $checks := list "name" "settings" "federation" "storage" "postgres" "memory" "scaling" "services" "clients" "tls" "auth" "webPush" "turn" "operators" -}}
+{{- $checks := list "name" "settings" "federation" "storage" "postgres" "memory" "scaling" "services" "clients" "tls" "auth" "webPush" "turn" "operators" "merge" -}}
 {{- $checks = concat $checks (list "liveSecrets" "liveRetiredSecrets" "liveClaims" "liveSelector" "liveName" "liveNodes" "liveStoppedNodes" "liveMovingIn" "liveMovingOut" "livePorts") -}}
 {{- range $checks }}{{ include (printf "waystation.check.%s" .) $ }}{{ end -}}
 {{- end -}}
@@ -23,6 +23,7 @@
 {{- define "waystation.ownedSettings" -}}
 RELAY_ACME_EAB_KEY: put it into a Secret, and refer to that in extraEnv
 RELAY_ADMIN_ADDR: set admin.enabled instead
+RELAY_ADMIN_ROLES_FILE: set admin.rolesSecret instead
 RELAY_ADMIN_SECONDARY_TOKEN_FILE: set admin.secondary instead
 RELAY_ADMIN_TLS_CA: set admin.tls.existingSecret instead
 RELAY_ADMIN_TLS_CERT: set admin.tls.existingSecret instead
@@ -45,6 +46,7 @@ RELAY_CLUSTER_SECRET: put it into a Secret, and name that in clusterSecret.exist
 RELAY_CLUSTER_SECRET_FILE: set clusterSecret.existingSecret instead
 RELAY_DATA_DIR: it is always /data, see persistence
 RELAY_DRAIN_TIMEOUT_SECS: set drainTimeoutSeconds instead
+RELAY_EVACUATION_TIMEOUT_SECS: set evacuationTimeoutSeconds instead
 RELAY_FEDERATION_ADDR: set federation.enabled instead
 RELAY_FEDERATION_CALLERS: set federation.callers instead
 RELAY_FEDERATION_ENABLED: set federation.enabled instead
@@ -60,6 +62,7 @@ RELAY_FEDERATION_TLS_CERT: set federation.tls.existingSecret instead
 RELAY_FEDERATION_TLS_KEY: set federation.tls.existingSecret instead
 RELAY_GOSSIP_ADDR: set listenHost instead
 RELAY_GRPC_ADDR: set listenHost instead
+RELAY_KUBERNETES_ACCOUNT_DIR: set evacuationTimeoutSeconds instead
 RELAY_LISTEN_ADDR: set listenHost, and service.port for the port, instead
 RELAY_METRICS_ADDR: set listenHost instead
 RELAY_METRICS_TOKEN: put it into a Secret, and name that in metrics.existingSecret
@@ -151,10 +154,9 @@ RELAY_WEB_PUSH_KEY_FILE: set webPush.existingSecret instead
 {{- end -}}
 
 {{- define "waystation.check.scaling" -}}
-{{- $isStopped := not (or .Values.autoscaling.enabled (int .Values.replicaCount)) -}}
 {{- $hasBlobs := and .Values.persistence.enabled (not (include "waystation.usesPostgres" .)) -}}
-{{- if and $isStopped $hasBlobs (eq .Values.persistence.whenScaled "Delete") }}
-- persistence.whenScaled: without nodes, the blobs of all would be deleted; set it to Retain
+{{- if and $hasBlobs (eq .Values.persistence.whenScaled "Delete") }}
+- persistence.whenScaled: without PostgreSQL, a volume would be deleted even if its evacuation fails; set it to Retain
 {{- end }}
 {{- with .Values.autoscaling }}
 {{- if and .enabled (lt (int .maxReplicas) (int .minReplicas)) }}
@@ -200,6 +202,9 @@ RELAY_WEB_PUSH_KEY_FILE: set webPush.existingSecret instead
 {{- end -}}
 
 {{- define "waystation.check.operators" -}}
+{{- if and .Values.admin.rolesSecret (not .Values.admin.enabled) }}
+- admin.rolesSecret: no other pod reaches the admin port; set admin.enabled=true
+{{- end }}
 {{- if and .Values.admin.secondary (not (hasKey (include "waystation.secrets" . | fromYaml) "admin.existingSecret")) }}
 - admin.secondary: there is no token to replace; remove it, or set admin.enabled=true and admin.existingSecret
 {{- end }}

@@ -24,11 +24,14 @@
 {{- range (.status | default dict).conditions }}{{ if and (eq .type "Ready") (eq .status "True") }}true{{ end }}{{ end -}}
 {{- end -}}
 
-{{/*
-A list has a kind even if it is empty, but not where Helm cannot look. With extraObjects, a missing Secret may still come.
-*/}}
+{{/* Not empty where Helm can look, because a list has a kind even if it is empty. */}}
+{{- define "waystation.seesCluster" -}}
+{{- if lookup "apps/v1" "StatefulSet" .Release.Namespace "" }}true{{ end -}}
+{{- end -}}
+
+{{/* With extraObjects, a missing Secret may still come. */}}
 {{- define "waystation.check.liveSecrets" -}}
-{{- if and (lookup "apps/v1" "StatefulSet" .Release.Namespace "") (not .Values.extraObjects) }}
+{{- if and (include "waystation.seesCluster" .) (not .Values.extraObjects) }}
 {{- range $value, $secret := include "waystation.secrets" . | fromYaml }}
 {{- if not $secret.generated }}
 {{- $live := lookup "v1" "Secret" $.Release.Namespace $secret.name }}
@@ -71,7 +74,8 @@ that was replaced last, and must not become the next one.
 {{- if $live }}
 {{- $wanted := .Values.persistence -}}
 {{- $cure := "an upgrade cannot change it; see \"Enlarge volumes\" in the chart's README" -}}
-{{- $claims := $live.spec.volumeClaimTemplates | default list -}}
+{{- $claims := list -}}
+{{- range $live.spec.volumeClaimTemplates }}{{ if eq .metadata.name "data" }}{{ $claims = list . }}{{ end }}{{ end -}}
 {{- if ne (empty $claims) (not $wanted.enabled) }}
 - persistence.enabled: {{ $cure }}
 {{- else if $claims }}
@@ -98,26 +102,6 @@ that was replaced last, and must not become the next one.
 {{- range include "waystation.liveGroups" . | fromJsonArray }}
 {{- if ne .fullname (include "waystation.fullname" $) }}
 - fullnameOverride: an upgrade cannot rename nodes, because their data would stay behind; set it to {{ .fullname }}
-{{- end }}
-{{- end }}
-{{- end -}}
-
-{{/*
-Blobs of a node that is removed while it serves would stay on a claim that nobody mounts. If all nodes are stopped, they
-will be back. Where the StatefulSet was deleted around its pods, as to enlarge volumes, the first pod too many tells.
-A node that serves from PostgreSQL has moved its blobs there.
-*/}}
-{{- define "waystation.check.liveNodes" -}}
-{{- $live := include "waystation.liveStatefulSet" . | fromJson -}}
-{{- $wanted := int .Values.replicaCount -}}
-{{- if and (or $live .Release.IsUpgrade) $wanted (not .Values.autoscaling.enabled) (not .Values.leaveBlobsBehind) }}
-{{- range $index := untilStep $wanted (dig "spec" "replicas" (add1 $wanted) $live | int) 1 }}
-{{- $name := printf "%s-%d" (include "waystation.groupName" $) $index }}
-{{- $pod := lookup "v1" "Pod" $.Release.Namespace $name }}
-{{- if and (include "waystation.podIsReady" $pod) (not (include "waystation.podUsesPostgres" $pod.spec)) }}
-- replicaCount: {{ $name }} still serves, and its blobs would be lost to their recipients; raise the value, or empty the node first:
-  kubectl exec --namespace {{ $.Release.Namespace }} {{ $name }} -- waystation admin drain --evacuate --stay --watch
-{{- end }}
 {{- end }}
 {{- end }}
 {{- end -}}

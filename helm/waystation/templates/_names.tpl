@@ -37,10 +37,16 @@ app.kubernetes.io/name: {{ include "waystation.name" . | quote }}
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end -}}
 
-{{/* Labels of the pod of `helm test`: with those of the nodes it would be taken for one of them. */}}
-{{- define "waystation.testLabels" -}}
-app.kubernetes.io/name: {{ printf "%s-test" (include "waystation.name" .) | trunc -63 | quote }}
-app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{/* Labels of a pod that runs one command, and must not be taken for a node. Takes root and a suffix. */}}
+{{- define "waystation.commandLabels" -}}
+app.kubernetes.io/name: {{ print (include "waystation.name" .root) .suffix | trunc -63 | quote }}
+app.kubernetes.io/instance: {{ .root.Release.Name | quote }}
+{{- end -}}
+
+{{/* The service account of the nodes. Released values keep `default`, which may have pull secrets or permissions. */}}
+{{- define "waystation.serviceAccount" -}}
+{{- $account := .Values.serviceAccount | default dict -}}
+{{- or $account.name (and $account.create (include "waystation.fullname" .)) "default" -}}
 {{- end -}}
 
 {{/*

@@ -2,7 +2,13 @@
 
 {{- define "waystation.image" -}}
 {{- with .Values.image -}}
-{{- .repository -}}
+{{- $repository := .repository -}}
+{{- with ($.Values.global | default dict).imageRegistry -}}
+{{- $registry := print (trimSuffix "/" .) "/" -}}
+{{- /* As in Docker, the first part of a name is a registry if it looks like a host. */ -}}
+{{- if not (hasPrefix $registry $repository) }}{{ $repository = print $registry (regexReplaceAll "^([^/]*[.:][^/]*|localhost)/" $repository "") }}{{ end -}}
+{{- end -}}
+{{- $repository -}}
 {{- if .digest }}@{{ .digest }}{{ else }}:{{ include "waystation.text" (.tag | default $.Chart.AppVersion) }}{{ end -}}
 {{- end -}}
 {{- end -}}
@@ -15,29 +21,69 @@ httpGet: {path: {{ .path }}, port: metrics}
 {{- end }}
 {{- end -}}
 
-{{- define "waystation.pod" -}}
+{{/* The fields that all pods of the chart have. */}}
+{{- define "waystation.anyPod" -}}
 enableServiceLinks: false
-automountServiceAccountToken: false
-# Time that the container may need to stop: until clients have left it, to drain, and to close its store.
-terminationGracePeriodSeconds: {{ add (int .Values.preStopSleepSeconds) (int .Values.drainTimeoutSeconds) 20 }}
-{{- if .Values.hostNetwork }}
-hostNetwork: true
-dnsPolicy: ClusterFirstWithHostNet
+automountServiceAccountToken: {{ (.Values.serviceAccount | default dict).automount | default false }}
+serviceAccountName: {{ include "waystation.serviceAccount" . | quote }}
+{{- $pullSecrets := list }}
+{{- range concat (.Values.imagePullSecrets | default list) ((.Values.global | default dict).imagePullSecrets | default list) }}
+{{- $pullSecrets = append $pullSecrets (kindIs "string" . | ternary (dict "name" .) .) }}
 {{- end }}
-{{- with .Values.priorityClassName }}
-priorityClassName: {{ quote . }}
-{{- end }}
-{{- with .Values.imagePullSecrets }}
+{{- with uniq $pullSecrets }}
 imagePullSecrets: {{- toYaml . | nindent 2 }}
 {{- end }}
 {{- with .Values.podSecurityContext }}
-securityContext: {{- toYaml . | nindent 2 }}
+{{- /* OpenShift assigns the user and the group itself, and refuses the chart's. */}}
+{{- $isAssigned := and ($.Capabilities.APIVersions.Has "security.openshift.io/v1") (eq (int .fsGroup) 65532) (not .runAsUser) }}
+{{- $context := dict }}
+{{- include "waystation.merge" (list $context (ternary (omit . "fsGroup") . $isAssigned)) }}
+securityContext: {{- toYaml $context | nindent 2 }}
 {{- end }}
 {{- with .Values.nodeSelector }}
 nodeSelector: {{- include "waystation.texts" . | nindent 2 }}
 {{- end }}
 {{- with .Values.tolerations }}
 tolerations: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end -}}
+
+{{/*
+The metadata and spec of a pod that runs one command. Takes root, the container's name, the suffix of its label and the
+command. It has to pass the same policies as the nodes, but their sidecars would keep it from ending.
+*/}}
+{{- define "waystation.commandPod" -}}
+{{- $values := .root.Values -}}
+{{- $container := dict "name" .name "command" .command "image" (include "waystation.image" .root) "imagePullPolicy" $values.image.pullPolicy -}}
+{{- $_ := set $container "resources" (fromYaml "{requests: {cpu: 10m, memory: 32Mi}, limits: {memory: 64Mi}}") -}}
+{{- with $values.securityContext }}{{ $_ := set $container "securityContext" . }}{{ end -}}
+{{- $pod := dict "spec" (include "waystation.anyPod" .root | fromYaml) -}}
+{{- $fragment := ($values.merge | default dict).pod | default dict -}}
+{{- $spec := omit ($fragment.spec | default dict) "containers" "initContainers" "volumes" "affinity" "readinessGates" -}}
+{{- range list
+  (dict "metadata" (dict "labels" (merge dict $values.podLabels $values.commonLabels) "annotations" $values.podAnnotations))
+  (dict "metadata" ($fragment.metadata | default dict) "spec" $spec)
+  (dict "metadata" (dict "labels" (include "waystation.commandLabels" . | fromYaml)) "spec" (dict "restartPolicy" "Never" "containers" (list $container)))
+-}}
+{{- include "waystation.merge" (list $pod .) -}}
+{{- end -}}
+{{- toYaml $pod -}}
+{{- end -}}
+
+{{- define "waystation.pod" -}}
+{{ include "waystation.anyPod" . }}
+{{- if .Values.restoring }}
+terminationGracePeriodSeconds: 1
+{{- else }}
+# Time that the container may need to stop: until clients have left it, to evacuate, to drain, and to close its store.
+terminationGracePeriodSeconds: {{ add (int .Values.preStopSleepSeconds) (include "waystation.evacuates" . | int) (int .Values.drainTimeoutSeconds) 20 }}
+{{- end }}
+{{- if .Values.hostNetwork }}
+hostNetwork: true
+dnsPolicy: ClusterFirstWithHostNet
+{{- end }}
+{{- with .Values.priorityClassName }}
+priorityClassName: {{ quote . }}
 {{- end }}
 {{- with .Values.affinity }}
 affinity: {{- toYaml . | nindent 2 }}
@@ -53,7 +99,12 @@ containers:
   - name: waystation
     image: {{ include "waystation.image" . }}
     imagePullPolicy: {{ .Values.image.pullPolicy }}
+    {{- if .Values.restoring }}
+    # The image has no `sleep`, so the container waits for a node that does not come.
+    command: [waystation, health, --wait=31536000]
+    {{- else }}
     command: [waystation, serve]
+    {{- end }}
     env:
       {{- include "waystation.env" . | nindent 6 }}
     ports:
@@ -79,6 +130,7 @@ containers:
       {{- if .Values.admin.enabled }}
       - {name: admin, containerPort: 9091}
       {{- end }}
+    {{- if not .Values.restoring }}
     startupProbe:
       {{- include "waystation.probe" (dict "path" "/health" "times" .Values.probes.startup) | nindent 6 }}
     readinessProbe:
@@ -89,6 +141,7 @@ containers:
     lifecycle:
       preStop:
         sleep: {seconds: {{ . }}}
+    {{- end }}
     {{- end }}
     {{- /* A node sizes its caches and threads when it starts. */}}
     resizePolicy:
@@ -131,6 +184,14 @@ volumes:
         {{- if .Values.limits }}
         - configMap:
             name: {{ include "waystation.fullname" . }}-limits
+        {{- end }}
+        {{- if include "waystation.evacuates" . }}
+        - serviceAccountToken: {path: kubernetes/token}
+        - configMap:
+            name: kube-root-ca.crt
+            items: [{key: ca.crt, path: kubernetes/ca.crt}]
+        - downwardAPI:
+            items: [{path: kubernetes/namespace, fieldRef: {apiVersion: v1, fieldPath: metadata.namespace}}]
         {{- end }}
   {{- with .Values.extraVolumes }}
   {{- toYaml . | nindent 2 }}

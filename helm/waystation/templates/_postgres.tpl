@@ -61,7 +61,7 @@ PGSSLKEY: /etc/waystation/postgres-tls/tls.key
 - postgres.movingOut: the first node hands the blobs to the others; run 2 nodes or more
 {{- end }}
 {{- if and .Values.autoscaling.enabled .Values.autoscaling.scaleDown (not $isUsed) }}
-- autoscaling.scaleDown: without PostgreSQL, the blobs of a removed node would stay on its claim; set it to false
+- autoscaling.scaleDown: without PostgreSQL, blobs that the other nodes have no room for would stay on a claim; set it to false
 {{- end }}
 {{- end -}}
 
@@ -74,6 +74,9 @@ PGSSLKEY: /etc/waystation/postgres-tls/tls.key
 {{- end }}
 {{- if and .Values.autoscaling.enabled .Values.autoscaling.scaleDown }}
 - autoscaling.scaleDown: a node could be removed before it has moved its blobs in; set it in the next upgrade
+{{- end }}
+{{- if eq .Values.persistence.whenScaled "Delete" }}
+- persistence.whenScaled: the volumes still have blobs; set it when all nodes have moved in
 {{- end }}
 {{- if and (not .Values.autoscaling.enabled) (not (int .Values.replicaCount)) }}
 - replicaCount: nodes must run to move their blobs in; set it to 0 in the next upgrade

@@ -73,6 +73,11 @@ admin.tls.existingSecret:
   folder: admin-tls/
 {{- end }}
 {{- end }}
+{{- with .Values.admin.rolesSecret }}
+admin.rolesSecret:
+  name: {{ quote . }}
+  keys: [admin-roles]
+{{- end }}
 {{- with .Values.p2p.existingSecret }}
 p2p.existingSecret:
   name: {{ quote . }}

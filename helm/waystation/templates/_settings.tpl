@@ -62,6 +62,10 @@ RELAY_NODE_ID: $(POD_NAME)
 RELAY_REGION: {{ .Values.region | quote }}
 RELAY_DATA_DIR: /data
 RELAY_DRAIN_TIMEOUT_SECS: {{ .Values.drainTimeoutSeconds | int | quote }}
+{{- with include "waystation.evacuates" . }}
+RELAY_EVACUATION_TIMEOUT_SECS: {{ quote . }}
+RELAY_KUBERNETES_ACCOUNT_DIR: /etc/waystation/kubernetes
+{{- end }}
 RELAY_LISTEN_ADDR: {{ printf "%s:8080" $host | quote }}
 {{- with include "waystation.tls" . | fromYaml }}
 {{- if .enabled }}
@@ -153,6 +157,9 @@ RELAY_ADMIN_TOKEN_FILE: /etc/waystation/admin-token
 {{- if .Values.admin.secondary }}
 RELAY_ADMIN_SECONDARY_TOKEN_FILE: /etc/waystation/admin-secondary-token
 {{- end }}
+{{- end }}
+{{- if .Values.admin.rolesSecret }}
+RELAY_ADMIN_ROLES_FILE: /etc/waystation/admin-roles
 {{- end }}
 {{- if .Values.admin.tls.existingSecret }}
 RELAY_ADMIN_TLS_CERT: /etc/waystation/admin-tls/tls.crt

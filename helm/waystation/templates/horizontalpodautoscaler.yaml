@@ -25,7 +25,7 @@ spec:
     # Clients of a removed node reconnect to the others, so nodes go one at a time.
     scaleDown: {selectPolicy: Max, policies: [{type: Pods, value: 1, periodSeconds: 300}]}
     {{- else }}
-    # Blobs of a node that is removed would stay on its claim.
+    # Blobs of a node that is removed could stay on its claim.
     scaleDown: {selectPolicy: Disabled}
     {{- end }}
 {{- end }}

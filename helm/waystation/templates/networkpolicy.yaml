@@ -21,7 +21,7 @@ spec:
         {{- end }}
         {{- end }}
     {{- /* `helm test` connects as clients do, and asks each node for its problems. */}}
-    {{- $test := dict "podSelector" (dict "matchLabels" (include "waystation.testLabels" $ | fromYaml)) }}
+    {{- $test := dict "podSelector" (dict "matchLabels" (include "waystation.commandLabels" (dict "root" $ "suffix" "-test") | fromYaml)) }}
     {{- $clients := and .clients (append .clients $test) }}
     {{- $metrics := and .metrics (append .metrics $test) }}
     {{- $clientPorts := list (dict "port" "http") }}
@@ -63,6 +63,19 @@ spec:
     - ports: {{ toJson $httpsPorts }}
       to: {{- .https | default (include "waystation.publicNetworks" $ | fromYamlArray) | toYaml | nindent 8 }}
     {{- end }}
+    {{- toYaml .egress | nindent 4 }}
+---
+# Lets the pod of `helm test` out of a namespace that denies all traffic by default.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  {{- include "waystation.metadata" (dict "root" $ "suffix" "-test") | nindent 2 }}
+spec:
+  podSelector: {{ toJson $test.podSelector }}
+  policyTypes: [Egress]
+  egress:
+    - to: [{{ toJson $nodes }}]
+    - ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]
     {{- toYaml .egress | nindent 4 }}
   {{- end }}
 {{- end }}

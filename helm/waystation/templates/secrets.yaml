@@ -1,6 +1,6 @@
 {{- /* Secrets that nobody gave. They are made once, and outlive the release as the volume claims do. */ -}}
 {{- range include "waystation.secrets" . | fromYaml }}
-{{- if .generated }}
+{{- if and .generated (include "waystation.seesCluster" $) }}
 {{- $live := lookup "v1" "Secret" $.Release.Namespace .name }}
 ---
 apiVersion: v1

@@ -1,10 +1,22 @@
 {{- include "waystation.check" . -}}
-{{- include "waystation.eachGroup" (dict "root" . "template" "waystation.statefulSet") }}
+{{- include "waystation.eachGroup" (dict "root" . "template" "waystation.mergedStatefulSet") }}
+
+{{- define "waystation.mergedStatefulSet" }}
+{{- $merge := .Values.merge | default dict }}
+---
+{{- if or $merge.pod $merge.statefulSet }}
+{{- $object := include "waystation.statefulSet" . | fromYaml }}
+{{- include "waystation.merge" (list $object ($merge.statefulSet | default dict)) }}
+{{- include "waystation.merge" (list $object.spec.template ($merge.pod | default dict)) }}
+{{ toYaml $object }}
+{{- else }}
+{{- include "waystation.statefulSet" . }}
+{{- end }}
+{{- end }}
 
 {{- define "waystation.statefulSet" }}
 {{- $live := include "waystation.liveStatefulSet" . | fromJson }}
 {{- $labels := include "waystation.groupLabels" . | fromYaml }}
----
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

@@ -70,6 +70,9 @@ def variables(env: list[dict], objects: list[dict]) -> dict[str, str]:
 
 
 def secret(objects: list[dict], name: str) -> dict[str, str]:
+    for job in (item["spec"]["template"]["spec"] for item in objects if item["kind"] == "Job"):
+        if keys := [Path(key).name for key in job["containers"][0]["command"] if key.startswith(f"{name}/")]:
+            return {key: os.urandom(24).hex() for key in keys}
     item = helm.find(objects, "Secret", name)
     decoded = {key: base64.b64decode(value).decode() for key, value in item.get("data", {}).items()}
     return decoded | item.get("stringData", {})
@@ -83,6 +86,9 @@ def write_files(root: Path, pod: dict, objects: list[dict]) -> None:
         volume = volumes.get(mount["name"], {})
         folder = root / mount["mountPath"].lstrip("/")
         for source in volume.get("projected", {}).get("sources", []):
+            if "kubernetes/" in str(source):
+                # Only a stopping node reads its service account.
+                continue
             if "configMap" in source:
                 for name, text in helm.find(objects, "ConfigMap", source["configMap"]["name"])["data"].items():
                     write(folder / name, text)

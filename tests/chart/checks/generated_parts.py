@@ -4,15 +4,14 @@ import json
 
 from check import Check
 from described import described_values, undescribed_values
-from generated import SCHEMA, generated_files
+from generated import SCHEMA, schema
 
 # For charts that have this one as a dependency.
 OF_PARENT_CHARTS = {("enabled",), ("global",)}
 
 
 def up_to_date() -> None:
-    stale = [path.name for path, text in generated_files().items() if path.read_text(encoding="utf-8") != text]
-    assert not stale, f"{' and '.join(stale)} must be made anew; type: scripts/chart.sh update"
+    assert SCHEMA.read_text(encoding="utf-8") == schema(), "the schema must be made anew; type: scripts/chart.sh update"
 
 
 def all_described() -> None:
@@ -37,7 +36,7 @@ def schema_has_no_others() -> None:
 
 
 CHECKS = [
-    Check("the README and the schema are up to date", up_to_date),
+    Check("the schema is up to date", up_to_date),
     Check("every value is described", all_described),
     Check("the schema has no values that there are not", schema_has_no_others),
 ]

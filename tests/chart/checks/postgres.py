@@ -74,7 +74,7 @@ def moves_in(program: str) -> None:
         assert "postgres.existingSecret: there is no Secret db-app" in release.refused("--set", POSTGRES)
         put_secret(release)
         for values, said in {
-            "replicaCount=2": f"{NAME_IN_CHART}-2 still serves",
+            "replicaCount=2,persistence.whenScaled=Delete": "the volumes still have blobs",
             "replicaCount=0": "nodes must run to move their blobs in",
             "replicaCount=3,image.tag=newer": "upgrade without it first",
             "autoscaling.enabled=true,autoscaling.scaleDown=true": "before it has moved its blobs in",
@@ -82,10 +82,7 @@ def moves_in(program: str) -> None:
             message = release.refused("--set", f"{POSTGRES},{values}")
             assert said in message, message
         release.upgrade("--set", f"{POSTGRES},replicaCount=3")
-        put_pods(release, 2)
-        message = release.refused("--set", f"{POSTGRES},replicaCount=1")
-        assert f"{NAME_IN_CHART}-1 still serves" in message and f"{NAME_IN_CHART}-2" not in message, message
-        put_pods(release, 0, 1)
+        assert release.live("Role", f"{NAME_IN_CHART}-scale"), "pods that have not moved in must be able to evacuate"
         release.upgrade("--set", f"{POSTGRES},replicaCount=1")
         release.upgrade("--set", f"{POSTGRES},autoscaling.enabled=true,autoscaling.scaleDown=true")
         assert release.live("HorizontalPodAutoscaler")["spec"]["behavior"]["scaleDown"]["selectPolicy"] != "Disabled"

@@ -150,24 +150,19 @@ def claims_stay(program: str) -> None:
         # As the README says, after the claims have been edited.
         release.delete("StatefulSet")
         release.upgrade("--set", "persistence.size=20Gi")
-        release.put_pod(1, ready=True)
-        release.delete("StatefulSet")
-        message = release.refused("--set", "persistence.size=30Gi")
-        assert f"{NAME_IN_CHART}-1 still serves" in message, message
 
 
 def serving_nodes_stay(program: str) -> None:
     with cluster(program) as release:
-        release.install("--set", "replicaCount=3")
-        for index in range(3):
-            release.put_pod(index, ready=True)
-        message = release.refused("--set", "replicaCount=1")
-        emptied = [f"exec --namespace {helm.NAMESPACE} {NAME_IN_CHART}-{index} " in message for index in range(3)]
-        assert emptied == [False, True, True], message
-        release.put_pod(2, ready=False)
+        old = "evacuationTimeoutSeconds=0"
+        release.install("--set", f"replicaCount=5,{old}")
+        release.patch("StatefulSet", f"{NAME_IN_CHART}/status", status={"replicas": 5, "readyReplicas": 4})
+        assert "4 nodes serve, and they do not evacuate" in release.refused("--set", "replicaCount=3")
+        release.upgrade("--set", f"replicaCount=4,{old}")
+        release.upgrade("--set", "replicaCount=3,leaveBlobsBehind=true")
+        assert "3 nodes serve" in release.refused("--set", f"replicaCount=2,{old}")
         release.upgrade("--set", "replicaCount=2")
-        assert release.live("StatefulSet")["spec"]["replicas"] == 2
-        release.upgrade("--set", "replicaCount=0")
+        release.upgrade("--set", f"replicaCount=0,{old}")
 
 
 def blobs_stay_behind_only_on_purpose(program: str) -> None:
@@ -177,9 +172,6 @@ def blobs_stay_behind_only_on_purpose(program: str) -> None:
         message = release.command(helm.fail, "install")
         assert f"data-{NAME_IN_CHART}-2; set it to 3" in message, message
         release.install("--set", "replicaCount=2,leaveBlobsBehind=true")
-        release.put_pod(1, ready=True)
-        assert "still serves" in release.refused("--set", "replicaCount=1")
-        release.upgrade("--set", "replicaCount=1,leaveBlobsBehind=true")
 
 
 def missing_secrets_are_named(program: str) -> None:
@@ -244,7 +236,7 @@ SCENARIOS = {
     "upgrades to another version of the chart": upgrades_to_another_version,
     "installs sets of values with other claims": installs_with_other_claims,
     "refuses to change claims": claims_stay,
-    "refuses to remove nodes that serve": serving_nodes_stay,
+    "refuses to remove nodes that do not evacuate themselves": serving_nodes_stay,
     "leaves blobs behind only on purpose": blobs_stay_behind_only_on_purpose,
     "names missing secrets": missing_secrets_are_named,
     "keeps ports over TCP and UDP": ports_are_kept,
