@@ -37,10 +37,10 @@ test("a rotation adds the new key, keeps the previous one, and drops the one bef
   tokens.push(await provider.logIn("web"), await provider.logIn("phone"));
   // The library retries until the node may fetch the keys again.
   await startUser(t, node, { token: tokens.at(-1) }).caughtUp();
-  const [dropped, ...others] = await outcomes();
+  assert.deepEqual((await outcomes()).slice(1), ["admitted", "admitted", "admitted"]);
   // The token is recent, so its key might be a new one until the node may fetch the set again.
-  assert.match(dropped, /^(keys_unavailable|token_unknown_key)$/);
-  assert.deepEqual(others, ["admitted", "admitted", "admitted"]);
+  const verdict = async () => (await outcome(t, node, tokens[0])).replace("keys_unavailable", "");
+  assert.equal(await until(verdict), "token_unknown_key");
 });
 
 test("a token that one issuer signs in another's name is refused", async (t) => {
