@@ -112,6 +112,16 @@ fn the_cause_of_a_mangled_archive_is_named() {
 }
 
 #[test]
+fn an_archive_with_too_many_entries_is_refused() {
+    let mut header = tar::Header::new_gnu();
+    header.set_entry_type(tar::EntryType::Directory);
+    header.set_size(0);
+    header.set_cksum();
+    let error = verify_archive(&mut &header.as_bytes().repeat(500_002)[..], &mut |_| true).unwrap_err();
+    assert!(error.to_string().contains("too many entries"), "{error}");
+}
+
+#[test]
 fn links_and_foreign_paths_are_not_restored() {
     use tar::EntryType::{Directory, Fifo, GNULongName, Link, Regular, Symlink};
     let root = TempDir::new().unwrap();
