@@ -16,7 +16,7 @@ KUBERNETES=1.34.3
 DEBIAN=(containernetworking-plugins iptables iproute2 busybox-static openssl)
 CONDA=(kubernetes-{server,node,client}"=$KUBERNETES" kubernetes-helm etcd coredns grpcurl)
 NET=10.200.0 # The control plane and DNS are at .1, the machines from .11 on.
-VOLUMES=40
+VOLUMES=50
 PATIENCE_SECS=300
 
 say() { printf 'cluster: %s\n' "$*" >&2; }

@@ -1,4 +1,4 @@
-"""The scenario with several databases. They run beside the control plane, in the cluster's own network."""
+"""The scenarios with databases. They run beside the control plane, in the cluster's own network."""
 
 import os
 from contextlib import ExitStack
@@ -8,14 +8,10 @@ import release
 from database import Database, running_database
 from load import Load
 from nodes import fixed
-from release import NAME
+from release import ROLLOUT, UPGRADE
 from shell import get, printed, refused, run
 
 CONTROL_PLANE = "10.200.0.1"
-UPGRADE = "helm upgrade --install relay helm/waystation --values values.yaml"
-REMOVE_RELEASE = """
-helm uninstall relay --wait --cascade foreground --ignore-not-found
-kubectl delete pvc --selector app.kubernetes.io/instance=relay"""
 VALUES = """
 image: {repository: registry.example/waystation, tag: v1}
 replicaCount: 2
@@ -37,20 +33,20 @@ async def retire(database: Database, selector: str, postgres: str) -> None:
     evacuation = printed("Retire a database").replace("waystation/database=b", selector)
     write_values(postgres)
     assert "still serve" in await refused(UPGRADE)
-    await run(evacuation + printed("Retire a database", 1))
+    await run(evacuation)
     database.stop()
 
 
 async def add_and_retire_databases() -> str:
     """Under load, two databases are added without a restart, and two are retired. The one that is left has all blobs."""
-    await run(REMOVE_RELEASE)
+    await release.remove()
     with ExitStack() as running:
         programs = Path(os.environ["POSTGRES_PROGRAMS"])
         first, second, third = (running.enter_context(running_database(programs, CONTROL_PLANE)) for _ in range(3))
         for secret, database in {"db-app": first, "db-b-app": second, "db-c-app": third}.items():
             await run(f"kubectl create secret generic {secret} --from-literal=uri={database.url}")
         write_values("postgres: {existingSecret: db-app}")
-        await run(f"{UPGRADE}; kubectl rollout status statefulset/{NAME}")
+        await run(f"{UPGRADE} --install && {ROLLOUT}")
         before, address = await pod_ids(), await release.service()
 
         async with Load(fixed(address)) as load:
@@ -64,5 +60,22 @@ async def add_and_retire_databases() -> str:
         assert len(await pod_ids()) == 2
         await run("helm test relay")
         summary = f"{await release.read(written, address)} blobs of six pods read; {await load.result()}"
-        await run(REMOVE_RELEASE)
+        await release.remove()
     return summary
+
+
+async def move_in_and_drop_the_volumes() -> str:
+    """The README's block deletes no volume before the nodes have moved in, and all of them afterwards."""
+    await release.remove()
+    write_values("")
+    await run(f"{UPGRADE} --install && {ROLLOUT}")
+    written = await release.store_at_each_pod()
+    await refused(printed("Drop the volumes"))
+    with running_database(Path(os.environ["POSTGRES_PROGRAMS"]), CONTROL_PLANE) as database:
+        await run(f"kubectl create secret generic db --from-literal=uri={database.url}")
+        write_values("postgres: {existingSecret: db}\n")
+        await run(printed("Move into PostgreSQL") + printed("Drop the volumes"))
+        assert not (await get("pvc"))["items"]
+        blobs = await release.read(written, await release.service())
+        await release.remove()
+    return f"{blobs} blobs read"

@@ -3,12 +3,23 @@
 import os
 
 from nodes import fixed
-from shell import get
+from shell import get, run
 from vauchi import Client, new_mailbox
 
 NAME = "relay-waystation"
+IMAGE = {"repository": "registry.example/waystation", "tag": "v1"}
+UPGRADE = "helm upgrade relay helm/waystation --values values.yaml"
+ROLLOUT = f"kubectl rollout status statefulset/{NAME}"
 BLOBS_PER_POD = 10
 READ_SECONDS = 60
+
+
+async def remove():
+    """Removes the release with its data, whichever tool has applied it."""
+    await run(f"""
+        helm uninstall relay --wait --cascade foreground --ignore-not-found
+        kubectl delete sts,job,svc,pdb,sa,role,rolebinding,pvc --selector app.kubernetes.io/instance=relay
+        kubectl delete secret {NAME}-cluster {NAME}-admin --ignore-not-found""")
 
 
 async def service(namespace="default"):
@@ -22,12 +33,12 @@ async def pods(namespace="default"):
     return [f"{pod['status']['podIP']}:8080" for pod in listed["items"]]
 
 
-async def store_at_each_pod(namespace="default"):
+async def store_at_each_pod(namespace="default", size=64):
     """Fills a mailbox through each pod, and returns the blobs by mailbox."""
     written = {}
     for address in await pods(namespace):
         mailbox, client = new_mailbox(), Client(fixed(address))
-        written[mailbox] = [os.urandom(64) for _ in range(BLOBS_PER_POD)]
+        written[mailbox] = [os.urandom(size) for _ in range(BLOBS_PER_POD)]
         for blob in written[mailbox]:
             assert await client.store(mailbox, blob) == "Stored"
         await client.close()

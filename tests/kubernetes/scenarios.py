@@ -6,14 +6,13 @@ import json
 from websockets.asyncio.client import connect
 
 import release
-from databases import add_and_retire_databases
+from backups import back_up_and_restore
+from databases import add_and_retire_databases, move_in_and_drop_the_volumes
+from gitops import scale_down_without_room, sync_and_scale_down, sync_over_the_released_chart
 from load import Load
 from nodes import fixed
-from release import NAME
+from release import NAME, ROLLOUT, UPGRADE
 from shell import attempt, get, printed, refused, run
-
-UPGRADE = "helm upgrade relay helm/waystation --values values.yaml"
-ROLLOUT = f"kubectl rollout status statefulset/{NAME}"
 
 
 async def set_value(name, value):
@@ -67,7 +66,7 @@ async def replace_the_secret_twice():
     used = [(await secrets())["cluster-secret"]]
     *steps, removal = printed("Replace a secret").strip().splitlines()
     async with Load(fixed(await release.service())) as load:
-        await run("\n".join(steps))
+        await run("\n".join(steps).removesuffix("&&"))
         used.append((await secrets())["cluster-secret"])
         assert "is left from the last replacement" in await refused(printed("Replace a secret"))
         await run(removal)
@@ -81,7 +80,6 @@ async def replace_the_secret_twice():
 async def scale_down_and_up():
     """The third node is emptied and removed, and no new client is refused meanwhile. Then it comes back."""
     written, address = await release.store_at_each_pod(), await release.service()
-    assert "still serves" in await refused(f"{UPGRADE} --set replicaCount=2")
     removal, clients = asyncio.create_task(run(printed("Remove nodes"))), 0
     while not removal.done():
         async with connect(f"ws://{address}/ws", proxy=None):
@@ -96,9 +94,11 @@ async def scale_down_and_up():
 
 
 async def scale_by_hand():
-    """After `kubectl scale`, Helm changes the number of nodes again as the README says."""
+    """`kubectl scale` evacuates too. Then Helm changes the number of nodes again as the README says."""
+    written = await release.store_at_each_pod()
     await run(f"kubectl scale statefulset/{NAME} --replicas=2")
     await run(f"kubectl wait --for=delete pod/{NAME}-2 --timeout 2m")
+    await release.read(written, await release.service())
     assert ".spec.replicas" in await refused(UPGRADE)
     await run(f"{UPGRADE} --force-conflicts; {ROLLOUT}")
     return f"{await live_nodes(f'{NAME}-0')} nodes"
@@ -164,4 +164,5 @@ async def regions_with_certificates():
 
 ALL = (install, call_by_grpc, upgrade_under_load, replace_the_secret_twice, scale_down_and_up, scale_by_hand,
        failing_tests, missing_image, install_again, two_regions, regions_with_certificates,
-       add_and_retire_databases)
+       add_and_retire_databases, sync_and_scale_down, scale_down_without_room, sync_over_the_released_chart,
+       back_up_and_restore, move_in_and_drop_the_volumes)

@@ -5,6 +5,8 @@ import json
 import re
 from pathlib import Path
 
+from terminal import watched
+
 ROOT = Path(__file__).parents[2]
 README = ROOT / "helm/waystation/README.md"
 COMMAND_SECONDS = 600
@@ -13,7 +15,7 @@ COMMAND_SECONDS = 600
 async def attempt(script):
     """Returns the exit code of a script, and all that it has printed."""
     process = await asyncio.create_subprocess_exec(
-        "timeout", str(COMMAND_SECONDS), "bash", "-e", "-c", script,
+        "timeout", str(COMMAND_SECONDS), "bash", "-c", watched(script),
         stdin=asyncio.subprocess.DEVNULL, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT)
     output, _ = await process.communicate()
     return process.returncode, output.decode(errors="replace")
