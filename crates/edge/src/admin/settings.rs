@@ -80,7 +80,10 @@ impl Service {
 
     /// Changes the log filter.
     pub(super) fn set_filter(&self, filter: &str) -> Result<(), Status> {
-        self.log()?.set_level(filter, LOG_LEVEL.1).map_err(|error| Status::aborted(error.to_string()))
+        self.log()?.set_level(filter, LOG_LEVEL.1).map_err(|error| Status::aborted(error.to_string()))?;
+        // The audit record has only the beginning of a long filter.
+        tracing::warn!(filter, "log filter changed");
+        Ok(())
     }
 
     /// Returns the background tasks.
