@@ -17,6 +17,8 @@ fn logged(change: impl FnOnce(&mut TurnSettings), requests: impl Fn(&mut Node)) 
     let mut node = Node::with(change);
     node.shared.metrics.refusal_log.set_values(&Config::from_pairs([]).unwrap());
     let (mut log, writer) = std::io::pipe().unwrap();
+    // With only one subscriber, `tracing` disables a log statement for all threads if another test reaches it first.
+    let _second = tracing::subscriber::set_default(tracing_subscriber::registry());
     let subscriber = tracing_subscriber::fmt().with_writer(Arc::new(writer)).finish();
     tracing::subscriber::with_default(subscriber, || (0..2).for_each(|_| requests(&mut node)));
     let mut lines = String::new();
