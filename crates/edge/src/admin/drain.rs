@@ -50,7 +50,10 @@ impl Service {
 
     /// Streams the progress of the drain: now, and at each change.
     pub(super) fn drain_changes(&self) -> impl Stream<Item = Result<DrainStatusResponse, Status>> + Send + 'static {
-        WatchStream::new(self.parts.drain.watch()).map(|progress| Ok(message(&progress)))
+        let (drain, stop) = (self.parts.drain.clone(), self.parts.supervisor.token().cancelled_owned());
+        // Watchers are woken one by one, so the stop that follows a drain can overtake the news of its end.
+        let changes = futures::StreamExt::take_until(WatchStream::new(drain.watch()), stop);
+        changes.chain(futures::stream::once(async move { drain.now() })).map(|progress| Ok(message(&progress)))
     }
 }
 

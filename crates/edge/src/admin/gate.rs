@@ -168,7 +168,7 @@ impl Service {
                 biased;
                 () = &mut revoked => Some(Err(Status::permission_denied("the caller's role was revoked"))),
                 next = messages.next() => next.filter(|next| next.is_ok() || !stop.is_cancelled()),
-                () = stop.cancelled() => None,
+                () = stop.cancelled() => messages.next().now_or_never().flatten().filter(Result::is_ok),
             };
             let next = next.unwrap_or_else(|| Err(stopped()));
             let has_more = next.as_ref().is_ok_and(|message| last(message).is_none());
