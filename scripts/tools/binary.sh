@@ -1,16 +1,16 @@
 #!/usr/bin/env bash
-# Print the path of the waystation to test: the one that BINARY names, or else the one that was built last.
+# Print the absolute path of the waystation to test: the one that BINARY names, or else the one that was built last.
 #
-# usage: [BINARY=FILE] binary.sh TARGET_DIR
+# usage: [BINARY=FILE] binary.sh
 set -euo pipefail
-
-say() { printf 'binary: %s\n' "$*" >&2; }
+# shellcheck source=scripts/tools/paths.sh
+. "$(dirname "$0")/paths.sh"
 
 binary=${BINARY:-}
 if [ -z "$binary" ]; then
-    for built in "${1:?usage: binary.sh TARGET_DIR}"/{release,debug}/waystation; do
+    for built in "$target"/{release,debug}/waystation; do
         [ ! "$built" -nt "$binary" ] || binary=$built
     done
 fi
-[ -x "$binary" ] || { say "there is none to test; type \`make build\`, or name one in BINARY"; exit 1; }
-printf '%s\n' "$binary"
+[ -x "$binary" ] || { echo "There is no binary to test. Type 'cargo build', or name one in BINARY." >&2; exit 1; }
+realpath "$binary"

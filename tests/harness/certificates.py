@@ -1,24 +1,28 @@
-"""Certificates by which the nodes of two regions know one another, and the servers that they call."""
+"""Certificates for nodes, and for the servers that they call."""
 
 import subprocess
 from pathlib import Path
 
-
-def make_authority(folder: Path) -> None:
-    """Makes an authority, whose certificate is `ca.pem` in `folder`."""
-    _openssl(folder, "ca", "-subj", "/CN=boards")
+from tests.harness.tools import installed
 
 
-def make_certificate(folder: Path, name: str, alternative_name: str) -> tuple[Path, Path]:
-    """Returns a certificate and its key, signed by the authority in `folder`."""
-    _openssl(
-        folder, name, "-subj", f"/CN={name}", "-CA", "ca.pem", "-CAkey", "ca.key",
-        "-addext", f"subjectAltName={alternative_name}", "-addext", "basicConstraints=critical,CA:FALSE",
-    )  # fmt: skip
-    return folder / f"{name}.pem", folder / f"{name}.key"
+class Authority:
+    """A new certificate authority, whose files and certificates are in `folder`."""
 
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        self.certificate, self.key = self._request("ca", "-addext", "keyUsage=critical,keyCertSign")
 
-def _openssl(folder: Path, name: str, *arguments: str) -> None:
-    command = ["openssl", "req", "-x509", "-newkey", "ed25519", "-noenc", "-days", "365"]
-    files = ["-keyout", f"{name}.key", "-out", f"{name}.pem"]
-    subprocess.run([*command, *files, *arguments], cwd=folder, check=True, capture_output=True)
+    def issue(self, name: str, *alternative_names: str) -> tuple[Path, Path]:
+        """Returns `NAME.pem` and `NAME.key`, which are valid for names such as `DNS:localhost` or `IP:127.0.0.1`."""
+        return self._request(
+            name, "-CA", "ca.pem", "-CAkey", "ca.key",
+            "-addext", f"subjectAltName={','.join(alternative_names)}", "-addext", "basicConstraints=critical,CA:FALSE",
+        )  # fmt: skip
+
+    def _request(self, name: str, *arguments: str) -> tuple[Path, Path]:
+        # Browsers accept no Ed25519 keys.
+        key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-noenc", "-keyout", f"{name}.key"]
+        command = [installed("openssl"), "req", "-x509", "-days", "365", "-subj", f"/CN={name}", "-out", f"{name}.pem"]
+        subprocess.run([*command, *key, *arguments], cwd=self._folder, check=True, capture_output=True)
+        return self._folder / f"{name}.pem", self._folder / f"{name}.key"

@@ -8,20 +8,21 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from ports import free_ports
+from tests.harness.ports import free_ports
+from tests.harness.tools import provided
 
 TIMEOUT_SECONDS = 120
 
 
 class Database:
-    """A server whose programs are in `programs`, and whose files are in `folder`.
+    """A server whose files are in `folder`.
 
     It asks for no password, so `host` must be loopback or an address in a network namespace of the test.
     """
 
-    def __init__(self, programs: Path, folder: Path, host: str) -> None:
+    def __init__(self, folder: Path, host: str) -> None:
         self._host = host
-        self._programs = programs
+        self._programs = provided("tools/postgres-programs.sh")
         self._data = folder / "data"
         self._folder = folder
         self._port = free_ports(1)[0]
@@ -53,10 +54,10 @@ class Database:
 
 
 @contextmanager
-def running_database(programs: Path, host: str = "127.0.0.1") -> Iterator[Database]:
+def running_database(host: str = "127.0.0.1") -> Iterator[Database]:
     """Runs a server until the `with` block ends."""
-    with tempfile.TemporaryDirectory(prefix="waystation-boards-database-") as folder:
-        database = Database(programs, Path(folder), host)
+    with tempfile.TemporaryDirectory(prefix="waystation-database-") as folder:
+        database = Database(Path(folder), host)
         try:
             database.start()
             yield database

@@ -3,9 +3,10 @@
 import re
 from pathlib import Path
 
-import loopback
-from ports import free_ports
-from process import Process
+from tests.harness import loopback
+from tests.harness.ports import free_ports
+from tests.harness.process import Process
+from tests.harness.until import until
 
 PORTS = ("LISTEN", "METRICS", "ADMIN", "GRPC", "GOSSIP", "FEDERATION")
 TURN_SECRET = "0123456789abcdef"
@@ -50,6 +51,16 @@ class Node:
             "RELAY_TURN_SECRET": TURN_SECRET,
         }
         return Process(self.name, [binary, "serve"], self._log, environment | settings)
+
+    def wait_until_ready(self, process: Process) -> None:
+        """Waits until the node takes clients, and raises an error with its log if `process` ends first."""
+
+        def is_ready() -> bool:
+            process.check_runs()
+            self.check_ready()
+            return True
+
+        until(f"{self.name} is ready", is_ready)
 
     def check_ready(self) -> None:
         """Raises an `OSError` unless the node takes clients."""

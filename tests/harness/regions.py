@@ -5,10 +5,10 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from certificates import make_authority, make_certificate
-from node import Node
-from process import Process
-from until import until
+from tests.harness.certificates import Authority
+from tests.harness.node import Node
+from tests.harness.process import Process
+from tests.harness.until import until
 
 # Enough for `waystation bench`, which a relay with its default limits refuses.
 HIGH_LIMITS = {
@@ -51,13 +51,13 @@ class Regions:
 def running_regions(binary: Path, folder: Path, database_url: str) -> Iterator[Regions]:
     """Runs both regions, with their files in `folder`, until the `with` block ends."""
     regions = Regions(folder)
-    make_authority(folder)
+    authority = Authority(folder)
     cluster = {"RELAY_CLUSTER_SECRET": secrets.token_hex(32), "RELAY_CLUSTER_SEEDS": regions.eu[0].addresses["GOSSIP"]}
     cluster |= {"RELAY_STORAGE_BACKEND": "postgres", "RELAY_POSTGRES_URL": database_url}
     with ExitStack() as running:
 
         def start(node: Node, peer: Node, settings: dict[str, str]) -> None:
-            process = node.start(binary, HIGH_LIMITS | federation(folder, node, peer) | settings)
+            process = node.start(binary, HIGH_LIMITS | federation(authority, node, peer) | settings)
             regions.processes[node] = running.enter_context(process)
 
         for node in regions.eu:
@@ -67,14 +67,14 @@ def running_regions(binary: Path, folder: Path, database_url: str) -> Iterator[R
         yield regions
 
 
-def federation(folder: Path, node: Node, peer: Node) -> dict[str, str]:
-    """The settings with which `node` federates with `peer`. The folder must have an authority."""
-    certificate, key = make_certificate(folder, node.name, f"URI:urn:waystation:relay:{node.name}")
+def federation(authority: Authority, node: Node, peer: Node) -> dict[str, str]:
+    """The settings with which `node` federates with `peer`."""
+    certificate, key = authority.issue(node.name, f"URI:urn:waystation:relay:{node.name}")
     return {
         "RELAY_FEDERATION_ENABLED": "true",
         "RELAY_FEDERATION_RELAY_ID": node.name,
         "RELAY_FEDERATION_PEERS": f"https://{peer.addresses['FEDERATION']}",
-        "RELAY_FEDERATION_TLS_CA": str(folder / "ca.pem"),
+        "RELAY_FEDERATION_TLS_CA": str(authority.certificate),
         "RELAY_FEDERATION_TLS_CERT": str(certificate),
         "RELAY_FEDERATION_TLS_KEY": str(key),
     }

@@ -1,0 +1,1 @@
+"""The Python suites. tests/README.md lists them, and `harness` has what they share."""
