@@ -1,6 +1,7 @@
-"""One Waystation, as operators run it: the binary, in a process of its own, on free ports of loopback."""
+"""One Waystation, as operators run it: the binary, in a process of its own, on free ports."""
 
 import re
+from collections.abc import Sequence
 from pathlib import Path
 
 from tests.harness import loopback
@@ -13,15 +14,16 @@ TURN_SECRET = "0123456789abcdef"
 
 
 class Node:
-    """A node whose addresses are known before it starts, so that others can be told."""
+    """A node whose addresses are known before it starts, so that others can be told. It listens at `host`."""
 
-    def __init__(self, name: str, region: str, folder: Path) -> None:
+    def __init__(self, name: str, region: str, folder: Path, host: str = "127.0.0.1") -> None:
         self.name = name
         self.region = region
+        self.host = host
         self._data = folder / name
         self._log = folder / f"{name}.log"
         *ports, self._p2p_port, self.turn_port = free_ports(len(PORTS) + 2)
-        self.addresses = {kind: f"127.0.0.1:{port}" for kind, port in zip(PORTS, ports, strict=True)}
+        self.addresses = {kind: f"{host}:{port}" for kind, port in zip(PORTS, ports, strict=True)}
 
     @property
     def url(self) -> str:
@@ -34,23 +36,23 @@ class Node:
         lines = self._log.read_text().splitlines()
         return next(line.removeprefix("relay address: ") for line in lines if line.startswith("relay address: "))
 
-    def start(self, binary: Path, settings: dict[str, str]) -> Process:
-        """Starts the node; `settings` are the rest of its environment."""
+    def start(self, binary: Path, settings: dict[str, str], prefix: Sequence[str | Path] = ()) -> Process:
+        """Starts the node, under a command such as `nsenter` if `prefix` has one. `settings` extend its environment."""
         environment = {f"RELAY_{kind}_ADDR": address for kind, address in self.addresses.items()}
         environment |= {
             "RELAY_NODE_ID": self.name,
             "RELAY_REGION": self.region,
             "RELAY_DATA_DIR": str(self._data),
-            "RELAY_P2P_LISTEN": f"/ip4/127.0.0.1/tcp/{self._p2p_port}",
+            "RELAY_P2P_LISTEN": f"/ip4/{self.host}/tcp/{self._p2p_port}",
             "RELAY_DRAIN_TIMEOUT_SECS": "0",
             "RELAY_TURN_UDP_PORT": str(self.turn_port),
             "RELAY_TURN_TCP_PORT": str(self.turn_port),
-            "RELAY_TURN_LISTEN_IPS": "127.0.0.1",
-            "RELAY_TURN_PUBLIC_IP": "127.0.0.1",
+            "RELAY_TURN_LISTEN_IPS": self.host,
+            "RELAY_TURN_PUBLIC_IP": self.host,
             "RELAY_TURN_ALLOWED_PEERS": "127.0.0.0/8",
             "RELAY_TURN_SECRET": TURN_SECRET,
         }
-        return Process(self.name, [binary, "serve"], self._log, environment | settings)
+        return Process(self.name, [*prefix, binary, "serve"], self._log, environment | settings)
 
     def wait_until_ready(self, process: Process) -> None:
         """Waits until the node takes clients, and raises an error with its log if `process` ends first."""
