@@ -8,7 +8,7 @@ from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 
-from node import Node
+from tests.harness.node import Node
 
 PIECE_BYTES = 65_536
 

@@ -1,6 +1,9 @@
 """One Waystation, as operators run it: the binary, in a process of its own, on free ports."""
 
+import base64
+import hmac
 import re
+import time
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -13,6 +16,12 @@ PORTS = ("LISTEN", "METRICS", "ADMIN", "GRPC", "GOSSIP", "FEDERATION")
 TURN_SECRET = "0123456789abcdef"
 
 
+def turn_credentials(user: str, seconds: int) -> tuple[str, str]:
+    """Returns a user name and a password that the TURN servers of all nodes accept for so long."""
+    username = f"{int(time.time()) + seconds}:{user}"
+    return username, base64.b64encode(hmac.digest(TURN_SECRET.encode(), username.encode(), "sha1")).decode()
+
+
 class Node:
     """A node whose addresses are known before it starts, so that others can be told. It listens at `host`."""
 
@@ -22,6 +31,7 @@ class Node:
         self.host = host
         self._data = folder / name
         self._log = folder / f"{name}.log"
+        self._earlier_logs: list[Path] = []
         *ports, self._p2p_port, self.turn_port = free_ports(len(PORTS) + 2)
         self.addresses = {kind: f"{host}:{port}" for kind, port in zip(PORTS, ports, strict=True)}
 
@@ -52,9 +62,15 @@ class Node:
             "RELAY_TURN_ALLOWED_PEERS": "127.0.0.0/8",
             "RELAY_TURN_SECRET": TURN_SECRET,
         }
+        if self._log.exists():
+            self._earlier_logs.append(self._log.rename(self._log.with_suffix(f".{len(self._earlier_logs) + 1}.log")))
         return Process(self.name, [*prefix, binary, "serve"], self._log, environment | settings)
 
-    def wait_until_ready(self, process: Process) -> None:
+    def output(self) -> str:
+        """All that the node has logged since its first start."""
+        return "".join(log.read_text(errors="replace") for log in [*self._earlier_logs, self._log] if log.exists())
+
+    def wait_until_ready(self, process: Process, seconds: float = 30) -> None:
         """Waits until the node takes clients, and raises an error with its log if `process` ends first."""
 
         def is_ready() -> bool:
@@ -62,7 +78,7 @@ class Node:
             self.check_ready()
             return True
 
-        until(f"{self.name} is ready", is_ready)
+        until(f"{self.name} is ready", is_ready, seconds)
 
     def check_ready(self) -> None:
         """Raises an `OSError` unless the node takes clients."""

@@ -27,16 +27,28 @@ class Process:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._process.terminate()
-        try:
-            self._process.wait(STOP_SECONDS)
-        except subprocess.TimeoutExpired:
-            self._process.kill()
-            self._process.wait()
+        self.stop()
 
     @property
     def pid(self) -> int:
         return self._process.pid
+
+    @property
+    def exit_code(self) -> int | None:
+        """None while the process runs."""
+        return self._process.poll()
+
+    def signal(self, number: int) -> None:
+        self._process.send_signal(number)
+
+    def stop(self, seconds: float = STOP_SECONDS) -> int:
+        """Asks the process to end, kills it if that takes too long, and returns its exit code."""
+        self._process.terminate()
+        try:
+            self._process.wait(seconds)
+        except subprocess.TimeoutExpired:
+            self._process.kill()
+        return self._process.wait()
 
     def check_runs(self) -> None:
         """Raises an error with the end of the log if the process has ended."""
@@ -55,3 +67,8 @@ class Process:
 
     def _last_lines(self) -> str:
         return "\n".join(self._log.read_text(errors="replace").splitlines()[-SHOWN_LINES:])
+
+
+def in_control_group(group: Path) -> list[str]:
+    """Returns the start of a command that runs in this control group."""
+    return ["sh", "-ec", 'echo $$ >"$0"; exec "$@"', str(group / "cgroup.procs")]

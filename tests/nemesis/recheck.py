@@ -1,11 +1,11 @@
-"""Checks a history again that `main.py --keep` has saved."""
+"""Checks a history again that a run with `--keep` has saved."""
 
 import argparse
 import sys
 from pathlib import Path
 
-import checks
-from history import read_events
+from tests.nemesis import checks
+from tests.nemesis.history import read_events
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)

@@ -1,9 +1,10 @@
 """Shows on small histories that the rule for erasures can fail, and that a disaster excuses only what it must lose."""
 
-import unittest
 
-from clients.dcp import REFUSED
-from test_region_checks import TAKEN, Histories
+import pytest
+
+from tests.nemesis.clients.dcp import REFUSED
+from tests.nemesis.histories import TAKEN, Federation
 
 BOX = "erase1"
 ERASED = "erased blob delivered by a region that can reach another/fault"
@@ -11,11 +12,11 @@ PURGED = "purged blob delivered by a region that can reach another/fault"
 LOST = "stored blob lost"
 
 
-class Disasters(Histories):
+class Disasters(Federation):
     """The backup is made at second 60. A region dies at second 100, starts at 110, and is ready at 112."""
 
-    def setUp(self) -> None:
-        super().setUp()
+    def __init__(self) -> None:
+        super().__init__()
         self.note(60, "backup")
 
     def disaster(self, name: str, region: str = "us", is_tried: bool = True) -> None:
@@ -42,133 +43,148 @@ class Disasters(Histories):
         self.note(time, "deliver", node=node, role="owner", opened=time - 0.1, **members)
 
 
-class Erasures(Disasters):
-    def test_a_restored_region_delivers_nothing_that_was_erased_before(self) -> None:
-        self.disaster("restore")
-        self.delete(70, "eu", "operator")
-        self.deliver(110.5, stored=71)
-        self.expect()
-        self.deliver(111)
-        self.expect(ERASED)
-
-    def test_it_learns_its_own_purges_again(self) -> None:
-        self.disaster("restore")
-        self.delete(99, "us")
-        self.deliver(111)
-        self.expect(PURGED)
-
-    def test_it_learns_the_purges_that_it_missed_while_it_was_down(self) -> None:
-        self.disaster("restore")
-        self.delete(105, "eu")
-        self.deliver(111)
-        self.expect(PURGED)
-
-    def test_no_other_region_delivers_its_restored_blobs(self) -> None:
-        self.disaster("restore")
-        self.delete(105, "eu")
-        self.deliver(111, "ap")
-        self.expect(PURGED)
-
-    def test_a_restarted_node_learns_of_purges_unless_it_runs_the_old_release(self) -> None:
-        self.fault("kill", 100, 112)
-        self.delete(105, "eu")
-        self.deliver(111)
-        self.note(109, "started", node="us", is_old=True)
-        self.expect()
-        self.note(110, "started", node="us", is_old=False)
-        self.expect(PURGED)
-
-    def test_only_a_long_cut_from_all_regions_is_an_excuse(self) -> None:
-        self.disaster("restore")
-        self.delete(70, "eu")
-        self.deliver(126)
-        self.cut(110, 113, "eu", "ap")
-        self.expect(PURGED)
-        self.cut(110, 129, "eu")
-        self.expect(PURGED)
-        self.cut(110, 129, "ap")
-        self.expect()
-
-    def test_that_excuse_ends_and_a_later_fault_does_not_renew_it(self) -> None:
-        self.disaster("restore")
-        self.delete(70, "eu")
-        self.cut(110, 129, "eu", "ap")
-        self.fault("regions_isolate", 200, 220)
-        self.cut(200, 220, "eu", "ap")
-        self.deliver(210)
-        self.expect(PURGED)
-
-    def test_no_cut_excuses_a_purge_that_is_in_the_backup(self) -> None:
-        self.disaster("restore")
-        self.delete(55, "eu")
-        self.cut(110, 129, "eu", "ap")
-        self.deliver(126)
-        self.expect(PURGED)
-
-    def test_a_cut_delays_a_purge_but_not_an_erasure_that_all_regions_confirmed(self) -> None:
-        self.delete(22, "eu")
-        self.deliver(28)
-        self.expect()
-        self.delete(24, "eu", "operator", is_confirmed=True)
-        self.expect(ERASED)
-
-    def test_a_purge_is_lost_if_a_cut_kept_it_in_the_region_that_died(self) -> None:
-        self.fault("regions_isolate", 90, 99)
-        self.disaster("restore")
-        self.delete(95, "us")
-        self.deliver(200)
-        self.expect()
-
-    def test_a_run_fails_if_nobody_tried_the_region(self) -> None:
-        self.disaster("rebuild", is_tried=False)
-        self.expect("a region was not tried after its return")
+@pytest.fixture
+def history():
+    return Disasters()
 
 
-class Losses(Disasters):
-    def test_a_restore_loses_only_the_blobs_since_the_backup(self) -> None:
-        self.disaster("restore")
-        self.store(61, "us")
-        self.expect(database_cluster="us")
-        self.store(59, "us")
-        self.expect(LOST)
-
-    def test_a_rebuild_loses_only_the_blobs_of_its_region(self) -> None:
-        self.disaster("rebuild")
-        self.store(59, "us")
-        self.expect()
-        self.store(61, "eu")
-        self.expect(LOST)
-
-    def test_a_rebuilt_region_loses_no_new_blob(self) -> None:
-        self.disaster("rebuild")
-        self.store(111, "us")
-        self.expect(LOST)
-
-    def test_a_rebuilt_region_gives_no_established_name_away_even_when_it_is_alone(self) -> None:
-        self.disaster("rebuild")
-        self.bind(96, "us")
-        self.cut(110, 129, "eu", "ap")
-        self.squat(126, "us")
-        self.expect(f"{TAKEN}/fault")
-
-    def test_a_name_that_was_bound_while_it_was_down_is_established_too(self) -> None:
-        self.disaster("rebuild")
-        self.bind(105, "eu")
-        self.squat(111, "us")
-        self.expect(f"{TAKEN}/fault")
-
-    def test_a_young_name_may_die_with_its_region(self) -> None:
-        self.disaster("rebuild")
-        self.bind(99, "us")
-        self.squat(200, "eu")
-        self.expect()
-
-    def test_a_young_name_does_not_die_with_another_region(self) -> None:
-        self.disaster("rebuild", "ap")
-        self.bind(99, "us")
-        self.squat(200, "ap")
-        self.expect(f"{TAKEN}/calm")
+def test_a_restored_region_delivers_nothing_that_was_erased_before(history):
+    history.disaster("restore")
+    history.delete(70, "eu", "operator")
+    history.deliver(110.5, stored=71)
+    history.expect()
+    history.deliver(111)
+    history.expect(ERASED)
 
 
-if __name__ == "__main__":
-    unittest.main()
+def test_it_learns_its_own_purges_again(history):
+    history.disaster("restore")
+    history.delete(99, "us")
+    history.deliver(111)
+    history.expect(PURGED)
+
+
+def test_it_learns_the_purges_that_it_missed_while_it_was_down(history):
+    history.disaster("restore")
+    history.delete(105, "eu")
+    history.deliver(111)
+    history.expect(PURGED)
+
+
+def test_no_other_region_delivers_its_restored_blobs(history):
+    history.disaster("restore")
+    history.delete(105, "eu")
+    history.deliver(111, "ap")
+    history.expect(PURGED)
+
+
+def test_a_restarted_node_learns_of_purges_unless_it_runs_the_old_release(history):
+    history.fault("kill", 100, 112)
+    history.delete(105, "eu")
+    history.deliver(111)
+    history.note(109, "started", node="us", is_old=True)
+    history.expect()
+    history.note(110, "started", node="us", is_old=False)
+    history.expect(PURGED)
+
+
+def test_only_a_long_cut_from_all_regions_is_an_excuse(history):
+    history.disaster("restore")
+    history.delete(70, "eu")
+    history.deliver(126)
+    history.cut(110, 113, "eu", "ap")
+    history.expect(PURGED)
+    history.cut(110, 129, "eu")
+    history.expect(PURGED)
+    history.cut(110, 129, "ap")
+    history.expect()
+
+
+def test_that_excuse_ends_and_a_later_fault_does_not_renew_it(history):
+    history.disaster("restore")
+    history.delete(70, "eu")
+    history.cut(110, 129, "eu", "ap")
+    history.fault("regions_isolate", 200, 220)
+    history.cut(200, 220, "eu", "ap")
+    history.deliver(210)
+    history.expect(PURGED)
+
+
+def test_no_cut_excuses_a_purge_that_is_in_the_backup(history):
+    history.disaster("restore")
+    history.delete(55, "eu")
+    history.cut(110, 129, "eu", "ap")
+    history.deliver(126)
+    history.expect(PURGED)
+
+
+def test_a_cut_delays_a_purge_but_not_an_erasure_that_all_regions_confirmed(history):
+    history.delete(22, "eu")
+    history.deliver(28)
+    history.expect()
+    history.delete(24, "eu", "operator", is_confirmed=True)
+    history.expect(ERASED)
+
+
+def test_a_purge_is_lost_if_a_cut_kept_it_in_the_region_that_died(history):
+    history.fault("regions_isolate", 90, 99)
+    history.disaster("restore")
+    history.delete(95, "us")
+    history.deliver(200)
+    history.expect()
+
+
+def test_a_run_fails_if_nobody_tried_the_region(history):
+    history.disaster("rebuild", is_tried=False)
+    history.expect("a region was not tried after its return")
+
+
+def test_a_restore_loses_only_the_blobs_since_the_backup(history):
+    history.disaster("restore")
+    history.store(61, "us")
+    history.expect(database_cluster="us")
+    history.store(59, "us")
+    history.expect(LOST)
+
+
+def test_a_rebuild_loses_only_the_blobs_of_its_region(history):
+    history.disaster("rebuild")
+    history.store(59, "us")
+    history.expect()
+    history.store(61, "eu")
+    history.expect(LOST)
+
+
+def test_a_rebuilt_region_loses_no_new_blob(history):
+    history.disaster("rebuild")
+    history.store(111, "us")
+    history.expect(LOST)
+
+
+def test_a_rebuilt_region_gives_no_established_name_away_even_when_it_is_alone(history):
+    history.disaster("rebuild")
+    history.bind(96, "us")
+    history.cut(110, 129, "eu", "ap")
+    history.squat(126, "us")
+    history.expect(f"{TAKEN}/fault")
+
+
+def test_a_name_that_was_bound_while_it_was_down_is_established_too(history):
+    history.disaster("rebuild")
+    history.bind(105, "eu")
+    history.squat(111, "us")
+    history.expect(f"{TAKEN}/fault")
+
+
+def test_a_young_name_may_die_with_its_region(history):
+    history.disaster("rebuild")
+    history.bind(99, "us")
+    history.squat(200, "eu")
+    history.expect()
+
+
+def test_a_young_name_does_not_die_with_another_region(history):
+    history.disaster("rebuild", "ap")
+    history.bind(99, "us")
+    history.squat(200, "ap")
+    history.expect(f"{TAKEN}/calm")

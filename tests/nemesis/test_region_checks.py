@@ -1,242 +1,218 @@
 """Shows on small histories that the checks of names in a federation can fail, and admit no more than they should."""
 
-import unittest
+import pytest
 
-from checks import judge, regions
-from checks.ownership import Event
-from checks.run import Run
-from clients.dcp import ACCEPTED, REFUSED
+from tests.nemesis.checks import regions
+from tests.nemesis.checks.run import Run
+from tests.nemesis.clients.dcp import REFUSED
+from tests.nemesis.histories import NAME, TAKEN, TOKEN, Federation
 
-TOO_LITTLE = "the run did too little to mean anything"
-NAME = "keep1-token"
-TOKEN = "routing token"
-TAKEN = "routing token taken by a second key"
 OWNER_REFUSED = "owner refused its own routing token"
 
 
-class Histories(unittest.TestCase):
-    """Each region has one node of the same name. A cut lasts from second 20 to 30, and its effects until 52."""
-
-    def setUp(self) -> None:
-        self.events: list[Event] = []
-        self.setup: Event = {"t": 0, "is": "setup", "setup": "federation", "skew": 0, "old_node": None}
-        for region in ("eu", "us", "ap"):
-            self.note(0, "node", node=region, cluster=region)
-        self.fault("regions", 20, 30)
-
-    def note(self, time: float, kind: str, /, **members: object) -> None:
-        self.events.append({"t": time, "is": kind, **members})
-
-    def fault(self, name: str, began: float, over: float) -> None:
-        self.note(began, "fault", fault=name, number=began)
-        self.note(over, "fault-over", number=began)
-
-    def bind(self, time: float, node: str) -> None:
-        self.note(time, "bound", name=NAME, node=node)
-
-    def squat(self, time: float, node: str, said: str | None = ACCEPTED, what: str = TOKEN) -> None:
-        self.note(time + 0.1, "squat", name=NAME, what=what, node=node, said=said, opened=time)
-
-    def refuse_owner(self, time: float, node: str, said: str | None = REFUSED, what: str = TOKEN) -> None:
-        self.note(time + 0.1, "register", name=NAME, what=what, node=node, said=said, opened=time)
-
-    def store(self, time: float, node: str) -> None:
-        for kind in ("send", "stored"):
-            self.note(time, kind, blob=f"b{time}", box=NAME, node=node, session=time)
-
-    def leak(self, time: float, node: str, holder: str, has_key: bool) -> None:
-        """A stranger who connected in the cut gets a blob."""
-        members = {"blob": f"b{time}", "box": NAME, "session": 1}
-        self.note(time, "send", node=holder, **members)
-        self.note(time, "deliver", node=node, role="stranger", has_key=has_key, opened=22, **members)
-
-    def expect(self, *titles: str, **setup: object) -> None:
-        violations = {title for title, reason in judge(Run([self.setup | setup, *self.events])) if not reason}
-        self.assertEqual(violations, {TOO_LITTLE, *titles})
+@pytest.fixture
+def history():
+    return Federation()
 
 
-class CurrentRelease(Histories):
-    def test_no_kind_of_established_name_is_taken_in_a_cut(self) -> None:
-        self.bind(16.5, "eu")
-        self.squat(24, "us", REFUSED)
-        self.squat(24, "us", None)
-        self.expect()
-        kinds = ("vault name", "mailbox id", TOKEN)
-        for what in kinds:
-            self.squat(25, "us", what=what)
-        self.expect(*(f"{what} taken by a second key/fault" for what in kinds))
-
-    def test_nobody_else_reads_an_established_mailbox_in_a_cut(self) -> None:
-        self.bind(1, "eu")
-        self.leak(25, "us", holder="us", has_key=False)
-        self.leak(26, "ap", holder="ap", has_key=True)
-        self.expect("stranger read a bound mailbox/fault", "second key read a bound mailbox/fault")
-
-    def test_a_binding_has_three_seconds_to_reach_other_regions(self) -> None:
-        self.bind(1, "eu")
-        self.squat(3.5, "us")
-        self.expect()
-        self.squat(4.5, "us")
-        self.expect(f"{TAKEN}/calm")
-
-    def test_a_healthy_region_knows_its_own_names_at_once(self) -> None:
-        self.bind(1, "eu")
-        self.squat(1.1, "eu")
-        self.expect(f"{TAKEN}/calm")
-
-    def test_a_database_knows_its_own_names_in_a_cut(self) -> None:
-        self.bind(21, "us")
-        self.squat(22, "us")
-        self.expect()
-        self.expect(f"{TAKEN}/fault", database_cluster="us")
-
-    def test_the_older_key_wins_after_the_healing(self) -> None:
-        self.bind(18, "eu")
-        self.squat(22, "us")
-        self.refuse_owner(23, "us")
-        self.leak(24, "us", holder="us", has_key=True)
-        self.expect()
-        self.squat(60, "ap")
-        self.refuse_owner(60, "us")
-        self.leak(60, "us", holder="us", has_key=True)
-        self.note(60, "vault-session", name=NAME, node="us", role="stranger", opened=22, is_last=True)
-        kinds = (TAKEN, OWNER_REFUSED, "second key read a bound mailbox", "second key still registered after healing")
-        self.expect(*(f"{kind}/calm" for kind in kinds))
-        self.expect(skew=-20)
-
-    def test_a_wrong_clock_gives_no_established_name_away(self) -> None:
-        self.bind(1, "eu")
-        self.squat(25, "ap")
-        self.expect(f"{TAKEN}/fault", skew=-20)
-
-    def test_a_name_from_one_cut_is_safe_in_the_next_if_there_was_time_to_copy_it(self) -> None:
-        self.bind(21, "eu")
-        self.fault("regions", 60, 70)
-        self.squat(65, "us")
-        self.expect(f"{TAKEN}/fault")
-        self.fault("regions", 40, 45)
-        self.expect()
-
-    def test_only_a_second_key_explains_a_refusal_and_never_that_of_an_id(self) -> None:
-        self.bind(21, "eu")
-        self.refuse_owner(25, "us")
-        self.squat(22, "us", REFUSED)
-        self.expect(f"{OWNER_REFUSED}/fault")
-        self.squat(23, "us", None)
-        self.expect()
-        self.refuse_owner(26, "us", what="mailbox id")
-        self.expect("owner refused its own mailbox id/fault")
-
-    def test_the_owner_gets_an_answer_after_the_healing(self) -> None:
-        self.bind(1, "eu")
-        self.note(60, "last-visit")
-        self.refuse_owner(25, "us", None)
-        self.expect()
-        self.refuse_owner(61, "us", None)
-        self.expect("owner cannot use its routing token after healing")
-
-    def test_only_the_wipe_of_its_own_disk_loses_a_young_name(self) -> None:
-        self.bind(21, "us")
-        self.squat(60, "eu")
-        self.note(22, "wiped", node="ap")
-        self.expect(f"{TAKEN}/calm")
-        self.note(23, "wiped", node="us")
-        self.expect()
-        self.expect(f"{TAKEN}/calm", database_cluster="us")
-
-    def test_no_wipe_loses_an_established_name(self) -> None:
-        self.bind(1, "us")
-        self.note(23, "wiped", node="us")
-        self.squat(25, "us")
-        self.expect(f"{TAKEN}/fault")
-
-    def test_the_older_key_gets_the_blobs_from_the_time_of_a_conflict(self) -> None:
-        self.bind(21, "eu")
-        self.squat(22, "us")
-        self.store(23, "us")
-        self.expect("stored blob lost")
-
-    def test_the_summary_counts_only_attempts_in_other_regions_during_faults(self) -> None:
-        self.bind(1, "eu")
-        for time, node in ((10, "us"), (25, "eu"), (25, "us"), (25, "ap")):
-            self.squat(time, node, REFUSED)
-        self.assertIn("0 mailbox ids, 2 routing tokens", regions.summary(Run([self.setup, *self.events])))
+def test_no_kind_of_established_name_is_taken_in_a_cut(history):
+    history.bind(16.5, "eu")
+    history.squat(24, "us", REFUSED)
+    history.squat(24, "us", None)
+    history.expect()
+    kinds = ("vault name", "mailbox id", TOKEN)
+    for what in kinds:
+        history.squat(25, "us", what=what)
+    history.expect(*(f"{what} taken by a second key/fault" for what in kinds))
 
 
-class OldRelease(Histories):
+def test_nobody_else_reads_an_established_mailbox_in_a_cut(history):
+    history.bind(1, "eu")
+    history.leak(25, "us", holder="us", has_key=False)
+    history.leak(26, "ap", holder="ap", has_key=True)
+    history.expect("stranger read a bound mailbox/fault", "second key read a bound mailbox/fault")
+
+
+def test_a_binding_has_three_seconds_to_reach_other_regions(history):
+    history.bind(1, "eu")
+    history.squat(3.5, "us")
+    history.expect()
+    history.squat(4.5, "us")
+    history.expect(f"{TAKEN}/calm")
+
+
+def test_a_healthy_region_knows_its_own_names_at_once(history):
+    history.bind(1, "eu")
+    history.squat(1.1, "eu")
+    history.expect(f"{TAKEN}/calm")
+
+
+def test_a_database_knows_its_own_names_in_a_cut(history):
+    history.bind(21, "us")
+    history.squat(22, "us")
+    history.expect()
+    history.expect(f"{TAKEN}/fault", database_cluster="us")
+
+
+def test_the_older_key_wins_after_the_healing(history):
+    history.bind(18, "eu")
+    history.squat(22, "us")
+    history.refuse_owner(23, "us")
+    history.leak(24, "us", holder="us", has_key=True)
+    history.expect()
+    history.squat(60, "ap")
+    history.refuse_owner(60, "us")
+    history.leak(60, "us", holder="us", has_key=True)
+    history.note(60, "vault-session", name=NAME, node="us", role="stranger", opened=22, is_last=True)
+    kinds = (TAKEN, OWNER_REFUSED, "second key read a bound mailbox", "second key still registered after healing")
+    history.expect(*(f"{kind}/calm" for kind in kinds))
+    history.expect(skew=-20)
+
+
+def test_a_wrong_clock_gives_no_established_name_away(history):
+    history.bind(1, "eu")
+    history.squat(25, "ap")
+    history.expect(f"{TAKEN}/fault", skew=-20)
+
+
+def test_a_name_from_one_cut_is_safe_in_the_next_if_there_was_time_to_copy_it(history):
+    history.bind(21, "eu")
+    history.fault("regions", 60, 70)
+    history.squat(65, "us")
+    history.expect(f"{TAKEN}/fault")
+    history.fault("regions", 40, 45)
+    history.expect()
+
+
+def test_only_a_second_key_explains_a_refusal_and_never_that_of_an_id(history):
+    history.bind(21, "eu")
+    history.refuse_owner(25, "us")
+    history.squat(22, "us", REFUSED)
+    history.expect(f"{OWNER_REFUSED}/fault")
+    history.squat(23, "us", None)
+    history.expect()
+    history.refuse_owner(26, "us", what="mailbox id")
+    history.expect("owner refused its own mailbox id/fault")
+
+
+def test_the_owner_gets_an_answer_after_the_healing(history):
+    history.bind(1, "eu")
+    history.note(60, "last-visit")
+    history.refuse_owner(25, "us", None)
+    history.expect()
+    history.refuse_owner(61, "us", None)
+    history.expect("owner cannot use its routing token after healing")
+
+
+def test_only_the_wipe_of_its_own_disk_loses_a_young_name(history):
+    history.bind(21, "us")
+    history.squat(60, "eu")
+    history.note(22, "wiped", node="ap")
+    history.expect(f"{TAKEN}/calm")
+    history.note(23, "wiped", node="us")
+    history.expect()
+    history.expect(f"{TAKEN}/calm", database_cluster="us")
+
+
+def test_no_wipe_loses_an_established_name(history):
+    history.bind(1, "us")
+    history.note(23, "wiped", node="us")
+    history.squat(25, "us")
+    history.expect(f"{TAKEN}/fault")
+
+
+def test_the_older_key_gets_the_blobs_from_the_time_of_a_conflict(history):
+    history.bind(21, "eu")
+    history.squat(22, "us")
+    history.store(23, "us")
+    history.expect("stored blob lost")
+
+
+def test_the_summary_counts_only_attempts_in_other_regions_during_faults(history):
+    history.bind(1, "eu")
+    for time, node in ((10, "us"), (25, "eu"), (25, "us"), (25, "ap")):
+        history.squat(time, node, REFUSED)
+    assert "0 mailbox ids, 2 routing tokens" in regions.summary(Run([history.setup, *history.events]))
+
+
+@pytest.fixture
+def mixed(history):
     """The region us is upgraded at second 100 and rolled back at 200. Further cuts begin at 150 and at 250."""
-
-    def setUp(self) -> None:
-        super().setUp()
-        self.setup["old_cluster"] = "us"
-        for name, began in (("roll_up", 100), ("regions", 150), ("roll_back", 200), ("regions", 250)):
-            self.fault(name, began, began + 10)
-
-    def test_a_conflict_stays_in_the_old_region_and_spreads_to_no_other(self) -> None:
-        self.bind(1, "eu")
-        self.squat(25, "us")
-        self.squat(140, "us")
-        self.refuse_owner(140, "us")
-        self.expect()
-        self.squat(26, "ap")
-        self.refuse_owner(140, "eu")
-        self.expect(f"{TAKEN}/fault", f"{OWNER_REFUSED}/calm")
-
-    def test_the_old_region_gives_no_name_away_without_a_fault(self) -> None:
-        self.bind(1, "eu")
-        self.squat(60, "us")
-        self.expect(f"{TAKEN}/calm")
-
-    def test_names_are_safe_between_the_upgrade_and_the_rollback(self) -> None:
-        self.bind(1, "eu")
-        self.squat(255, "us")
-        self.expect()
-        self.squat(155, "us")
-        self.expect(f"{TAKEN}/fault")
-
-    def test_the_old_region_keeps_its_own_names(self) -> None:
-        self.bind(1, "us")
-        self.squat(25, "eu")
-        self.refuse_owner(140, "ap")
-        self.expect()
-        self.squat(255, "us")
-        self.expect(f"{TAKEN}/fault")
-
-    def test_other_regions_keep_their_copies_after_the_rollback(self) -> None:
-        self.bind(1, "us")
-        self.squat(255, "eu")
-        self.expect(f"{TAKEN}/fault")
-
-    def test_a_stranger_reads_in_the_old_region_only_until_that_can_ask(self) -> None:
-        self.bind(1, "eu")
-        self.leak(25, "us", holder="us", has_key=False)
-        self.expect()
-        self.leak(60, "us", holder="us", has_key=False)
-        self.expect("stranger read a bound mailbox/calm")
-
-    def test_the_region_with_the_key_gives_a_stranger_nothing(self) -> None:
-        self.bind(1, "eu")
-        self.leak(25, "us", holder="eu", has_key=False)
-        self.expect("stranger read a bound mailbox/fault")
-
-    def test_only_the_blobs_in_the_region_of_a_second_key_may_stay_there(self) -> None:
-        self.bind(1, "eu")
-        self.store(2, "us")
-        self.expect("stored blob lost")
-        self.squat(25, "us")
-        self.expect()
-        self.store(3, "ap")
-        self.expect("stored blob lost")
-
-    def test_only_the_region_of_a_second_key_may_ignore_an_acknowledgment(self) -> None:
-        self.bind(1, "eu")
-        self.squat(25, "us")
-        for time, holder, titles in ((2, "us", []), (3, "ap", ["acknowledged blob came back/calm"])):
-            self.store(time, holder)
-            self.note(60, "acked", blobs=[f"b{time}"], node="eu")
-            self.note(62, "deliver", blob=f"b{time}", box=NAME, node="eu", role="owner", session=1, opened=61)
-            self.expect(*titles)
+    history.setup["old_cluster"] = "us"
+    for name, began in (("roll_up", 100), ("regions", 150), ("roll_back", 200), ("regions", 250)):
+        history.fault(name, began, began + 10)
+    return history
 
 
-if __name__ == "__main__":
-    unittest.main()
+def test_a_conflict_stays_in_the_old_region_and_spreads_to_no_other(mixed):
+    mixed.bind(1, "eu")
+    mixed.squat(25, "us")
+    mixed.squat(140, "us")
+    mixed.refuse_owner(140, "us")
+    mixed.expect()
+    mixed.squat(26, "ap")
+    mixed.refuse_owner(140, "eu")
+    mixed.expect(f"{TAKEN}/fault", f"{OWNER_REFUSED}/calm")
+
+
+def test_the_old_region_gives_no_name_away_without_a_fault(mixed):
+    mixed.bind(1, "eu")
+    mixed.squat(60, "us")
+    mixed.expect(f"{TAKEN}/calm")
+
+
+def test_names_are_safe_between_the_upgrade_and_the_rollback(mixed):
+    mixed.bind(1, "eu")
+    mixed.squat(255, "us")
+    mixed.expect()
+    mixed.squat(155, "us")
+    mixed.expect(f"{TAKEN}/fault")
+
+
+def test_the_old_region_keeps_its_own_names(mixed):
+    mixed.bind(1, "us")
+    mixed.squat(25, "eu")
+    mixed.refuse_owner(140, "ap")
+    mixed.expect()
+    mixed.squat(255, "us")
+    mixed.expect(f"{TAKEN}/fault")
+
+
+def test_other_regions_keep_their_copies_after_the_rollback(mixed):
+    mixed.bind(1, "us")
+    mixed.squat(255, "eu")
+    mixed.expect(f"{TAKEN}/fault")
+
+
+def test_a_stranger_reads_in_the_old_region_only_until_that_can_ask(mixed):
+    mixed.bind(1, "eu")
+    mixed.leak(25, "us", holder="us", has_key=False)
+    mixed.expect()
+    mixed.leak(60, "us", holder="us", has_key=False)
+    mixed.expect("stranger read a bound mailbox/calm")
+
+
+def test_the_region_with_the_key_gives_a_stranger_nothing(mixed):
+    mixed.bind(1, "eu")
+    mixed.leak(25, "us", holder="eu", has_key=False)
+    mixed.expect("stranger read a bound mailbox/fault")
+
+
+def test_only_the_blobs_in_the_region_of_a_second_key_may_stay_there(mixed):
+    mixed.bind(1, "eu")
+    mixed.store(2, "us")
+    mixed.expect("stored blob lost")
+    mixed.squat(25, "us")
+    mixed.expect()
+    mixed.store(3, "ap")
+    mixed.expect("stored blob lost")
+
+
+def test_only_the_region_of_a_second_key_may_ignore_an_acknowledgment(mixed):
+    mixed.bind(1, "eu")
+    mixed.squat(25, "us")
+    for time, holder, titles in ((2, "us", []), (3, "ap", ["acknowledged blob came back/calm"])):
+        mixed.store(time, holder)
+        mixed.note(60, "acked", blobs=[f"b{time}"], node="eu")
+        mixed.note(62, "deliver", blob=f"b{time}", box=NAME, node="eu", role="owner", session=1, opened=61)
+        mixed.expect(*titles)

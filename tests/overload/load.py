@@ -9,11 +9,8 @@ from abc import ABC, abstractmethod
 from collections import Counter
 from dataclasses import dataclass
 
-UPGRADE = (
-    b"GET %s HTTP/1.1\r\nHost: relay\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
-    b"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n\r\n"
-)
-TEXT, BINARY, CLOSE, PING, PONG = 1, 2, 8, 9, 10
+from tests.nemesis.clients.websocket import CLOSE, PING, PONG, UPGRADE, framed
+
 HEARTBEAT_SECONDS = 30
 
 
@@ -141,8 +138,7 @@ class Client(ABC):
 
     def write(self, opcode: int, data: bytes) -> None:
         """Frames stay in order, so an acknowledgment waits behind the messages that the server has not read."""
-        length = bytes([128 | len(data)]) if len(data) < 126 else b"\xfe" + len(data).to_bytes(2)
-        frame = b"%c%s\0\0\0\0%s" % (128 | opcode, length, data)
+        frame = framed(opcode, data)
         if not self._unsent:
             try:
                 frame = frame[self._socket.send(frame) :]

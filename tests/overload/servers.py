@@ -3,18 +3,17 @@
 import json
 import os
 import secrets
-import shlex
 import socket
 import tempfile
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
-from certificates import make_authority, make_certificate
-from node import Node
-from ports import free_ports
-from process import Process
-from until import until
+from tests.harness.certificates import Authority
+from tests.harness.node import Node
+from tests.harness.ports import free_ports
+from tests.harness.process import Process, in_control_group
+from tests.harness.until import until
 
 # No client reaches a limit of its own, so that only the node's answer to overload can refuse it.
 UNLIMITED = {f"RELAY_{kind}RATE_LIMIT": "10000000" for kind in ("", "VAULT_", "ADDRESS_", "CONNECTION_")}
@@ -38,7 +37,7 @@ class Cluster(ExitStack):
         nodes = [Node(f"node{index}", "bench", self._folder) for index in range(self._size)]
         shared = {"RELAY_CLUSTER_SECRET": secrets.token_hex(32), "RELAY_CLUSTER_SEEDS": nodes[0].addresses["GOSSIP"]}
         for node in nodes:
-            process = node.start(self._confine(binary), UNLIMITED | shared | settings)
+            process = node.start(binary, UNLIMITED | shared | settings, self._confine())
             self._add(process, int(node.url.rpartition(":")[2]))
             for name, kind in (("metrics", "METRICS"), ("client", "LISTEN")):
                 self.checks += [(name, node.addresses[kind], path) for path in ("/ready", "/health")]
@@ -53,9 +52,9 @@ class Cluster(ExitStack):
 
     def start_nats(self, program: Path, mailboxes: int) -> None:
         """Each node gets a work queue that syncs every message, with a consumer for each mailbox of its clients."""
-        make_authority(self._folder)
-        certificate, key = make_certificate(self._folder, "route", "IP:127.0.0.1")
-        tls = {"cert_file": certificate, "key_file": key, "ca_file": self._folder / "ca.pem"}
+        authority = Authority(self._folder)
+        certificate, key = authority.issue("route", "IP:127.0.0.1")
+        tls = {"cert_file": certificate, "key_file": key, "ca_file": authority.certificate}
         routes = [f"127.0.0.1:{port}" for port in free_ports(self._size)]
         for index, route in enumerate(routes):
             name, (plain, websocket, monitor) = f"node{index}", free_ports(3)
@@ -69,7 +68,7 @@ class Cluster(ExitStack):
                 config["jetstream"] = {"store_dir": self._folder / name, "sync_interval": "always"}
             file = self._folder / f"{name}.conf"
             file.write_text(json.dumps(config, default=str, indent=1))
-            self._add(Process(name, [self._confine(program), "--config", file], file.with_suffix(".log")), websocket)
+            self._add(Process(name, [*self._confine(), program, "--config", file], file.with_suffix(".log")), websocket)
             self.checks.append(("metrics", f"127.0.0.1:{monitor}", "/healthz?js-server-only=true"))
         for number in range(mailboxes):
             name = f"node{number % self._size}"
@@ -100,10 +99,10 @@ class Cluster(ExitStack):
         self.processes.append(process)
         self.ports.append(port)
 
-    def _confine(self, program: Path) -> Path:
-        """Returns a script that runs the program in a new control group, of cgroup v1 or v2."""
+    def _confine(self) -> list[str]:
+        """Returns the start of a command that runs in a new control group, of cgroup v1 or v2."""
         if not self._has_quota:
-            return program.resolve()
+            return []
         top = Path("/sys/fs/cgroup")
         if is_v2 := (top / "cgroup.subtree_control").exists():
             (top / "cgroup.subtree_control").write_text("+cpu")
@@ -113,11 +112,7 @@ class Cluster(ExitStack):
         self._groups.append(group)
         # With one core a node starts quickly, and chooses as many threads as under a smaller quota.
         self.limit(1000)
-        procs, command = shlex.quote(str(group / "cgroup.procs")), shlex.quote(str(program.resolve()))
-        script = self._folder / group.name
-        script.write_text(f'#!/bin/sh -e\necho $$ >{procs}\nexec {command} "$@"\n')
-        script.chmod(0o700)
-        return script
+        return in_control_group(group)
 
 
 def call_jetstream(port: int, operation: str, request: str) -> bool:

@@ -7,8 +7,9 @@ from datetime import UTC, datetime
 from functools import cache
 from random import randbytes
 
-from clients.keys import Key
-from load import BINARY, TEXT, Client
+from tests.nemesis.clients.keys import Key
+from tests.nemesis.clients.websocket import BINARY, TEXT
+from tests.overload.load import Client
 
 # A blob ends with the number of its message, and has 256 bytes with it.
 NUMBER_BYTES, RANDOM_BYTES = 8, 248

@@ -6,7 +6,6 @@ import fcntl
 import os
 import re
 import resource
-import shlex
 import subprocess
 import sys
 import tempfile
@@ -16,11 +15,13 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from certificates import make_authority, make_certificate
-from crowd_calls import stall_calls
-from crowd_peers import send_files
-from nodes import TlsNode
-from phone import PHOTO_BYTES, Phone
+from tests.harness.certificates import Authority
+from tests.harness.process import in_control_group
+from tests.harness.tools import provided
+from tests.soak.crowd_calls import stall_calls
+from tests.soak.crowd_peers import send_files
+from tests.soak.nodes import TlsNode
+from tests.soak.phone import PHOTO_BYTES, Phone
 
 MIB = 1 << 20
 LIMIT_BYTES = 256 * MIB
@@ -36,8 +37,8 @@ SETTLING_SECONDS = 13
 
 
 @contextmanager
-def limited(binary: Path, folder: Path) -> Iterator[tuple[Path, Path]]:
-    """Yields a program that runs `binary` in a new control group with the limit and without swap, and that group."""
+def limited_group() -> Iterator[Path]:
+    """Yields a new control group with the limit and without swap."""
     if own := re.search(r":memory:/(.*)", Path("/proc/self/cgroup").read_text()):
         top = Path("/sys/fs/cgroup/memory")
         parent = top / own[1] if (top / own[1]).is_dir() else top
@@ -53,11 +54,7 @@ def limited(binary: Path, folder: Path) -> Iterator[tuple[Path, Path]]:
         # Version 1 counts socket buffers only once they have a limit of their own. This one is never reached.
         if (sockets := group / "memory.kmem.tcp.limit_in_bytes").exists():
             sockets.write_text(str(64 * LIMIT_BYTES))
-        program = folder / "limited"
-        procs, command = shlex.quote(str(group / "cgroup.procs")), shlex.quote(str(binary.resolve()))
-        program.write_text(f'#!/bin/sh -e\necho $$ >{procs}\nexec {command} "$@"\n')
-        program.chmod(0o700)
-        yield program, group
+        yield group
     finally:
         group.rmdir()
 
@@ -205,7 +202,6 @@ async def each(phones: list[Phone], act: Callable[[Phone], Awaitable[None]]) -> 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("binary", type=Path)
     parser.add_argument("--tls", action="store_true", help="use the TLS port")
     parser.add_argument("--idle", type=int, default=FULL_CROWD, help="clients that send a photo and stay [5000]")
     parser.add_argument("--busy", type=int, default=600, help="clients that upload 1 MB, and that fetch it [600]")
@@ -213,17 +209,13 @@ def main() -> int:
     _, files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
     # /tmp may be in memory, where the store's files would count against the limit.
-    with tempfile.TemporaryDirectory(dir="/var/tmp") as name, limited(options.binary, Path(name)) as (program, group):
-        make_authority(Path(name))
-        certificate, key = make_certificate(Path(name), "relay", "IP:127.0.0.1")
+    with tempfile.TemporaryDirectory(dir="/var/tmp") as name, limited_group() as group:
         disk = {"LD_PRELOAD": f"{name}/disk.so", "DISK_LOCK": f"{name}/disk.lock"}
         source = Path(__file__).with_name("crowd_disk.c")
         subprocess.run(["cc", "-shared", "-fPIC", "-o", disk["LD_PRELOAD"], source], check=True)
-        tls = {"RELAY_TLS_CERT": str(certificate), "RELAY_TLS_KEY": str(key)}
-        node = TlsNode("crowded", Path(name), program, tls | disk)
-        node.launch()
+        node = TlsNode("crowded", Authority(Path(name)), provided("tools/binary.sh"), disk)
+        node.launch(in_control_group(group))
         try:
-            node.wait_until_ready()
             return 0 if asyncio.run(Crowd(node, group, is_tls=options.tls).run(options.idle, options.busy)) else 1
         finally:
             node.kill()

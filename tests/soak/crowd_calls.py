@@ -1,6 +1,5 @@
 """Callers over TCP or TLS who stop reading for a while, as in a tunnel."""
 
-import base64
 import hashlib
 import hmac
 import os
@@ -9,7 +8,7 @@ import ssl
 import struct
 import time
 
-from node import TURN_SECRET
+from tests.harness.node import turn_credentials
 
 COOKIE = 0x2112A442
 ALLOCATE, REFRESH, CHANNEL_BIND, SUCCESS, CHANNEL = 3, 4, 9, 0x100, 0x4000
@@ -34,8 +33,8 @@ class Caller:
         self.media_bytes, self._key = 0, b""
         self._login: dict[int, bytes] = {}
         udp = {TRANSPORT: bytes([socket.IPPROTO_UDP, 0, 0, 0])}
-        challenge, user = self.ask(ALLOCATE, udp), f"{int(time.time()) + 3600}:{number}".encode()
-        password = base64.b64encode(hmac.digest(TURN_SECRET.encode(), user, "sha1"))
+        challenge = self.ask(ALLOCATE, udp)
+        user, password = map(str.encode, turn_credentials(str(number), 3600))
         self._login = {USERNAME: user, REALM: challenge[REALM], NONCE: challenge[NONCE]}
         self._key = hashlib.md5(b":".join([user, challenge[REALM], password])).digest()
         self.relayed = "127.0.0.1", int.from_bytes(self.ask(ALLOCATE, udp)[RELAYED][2:4]) ^ COOKIE >> 16

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from enum import Enum
 
-from samples import NODES, REFERENCE, SERVICES, STEADY
+from tests.soak.samples import NODES, REFERENCE, SERVICES, STEADY
 
 MIB = 1 << 20
 

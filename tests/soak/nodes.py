@@ -1,22 +1,21 @@
 """Three nodes with TLS on free ports of loopback. The first one never restarts, because a restart hides a leak."""
 
 import itertools
-import os
 import secrets
 import signal
 import socket
 import ssl
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from certificates import make_authority, make_certificate
-from node import Node
-from ports import free_ports
-from process import Process
-from samples import NODES
-from until import until
+from tests.harness.certificates import Authority
+from tests.harness.node import Node
+from tests.harness.ports import free_ports
+from tests.harness.process import Process
+from tests.harness.until import until
+from tests.soak.samples import NODES
 
 START_SECONDS = STOP_SECONDS = 60
 UNLIMITED = "10000000"
@@ -37,23 +36,23 @@ SETTINGS = {
 
 
 class TlsNode(Node):
-    """A node whose clients use its TLS port. It keeps its addresses and its data directory when it restarts."""
+    """A node whose clients use its TLS port. Its files lie beside the authority's, and outlive a restart."""
 
     process: Process
 
-    def __init__(self, name: str, folder: Path, binary: Path, settings: dict[str, str]) -> None:
-        super().__init__(name, "default", folder)
+    def __init__(self, name: str, authority: Authority, binary: Path, settings: dict[str, str]) -> None:
+        super().__init__(name, "default", authority.certificate.parent)
         self.data = self._data
-        self.trust = ssl.create_default_context(cafile=folder / "ca.pem")
-        # The strict mode, which is the default since Python 3.13, wants a key usage that the authority lacks.
-        self.trust.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        self.trust = ssl.create_default_context(cafile=authority.certificate)
         self.tls_port = free_ports(1)[0]
         self.addresses["TLS_LISTEN"] = f"127.0.0.1:{self.tls_port}"
         # A restart holds the lock, so whoever else holds it may expect the process to run.
         self.lock = threading.Lock()
         self.is_serving = False
         self.restarts = 0
-        self._binary, self._settings = binary, settings
+        certificate, key = authority.issue(name, "IP:127.0.0.1")
+        self._binary = binary
+        self._settings = {"RELAY_TLS_CERT": str(certificate), "RELAY_TLS_KEY": str(key)} | settings
 
     @property
     def secure_relay_address(self) -> str:
@@ -65,18 +64,22 @@ class TlsNode(Node):
         with socket.create_connection(("127.0.0.1", self.tls_port), seconds) as plain:
             return self.trust.wrap_socket(plain, server_hostname="127.0.0.1")
 
-    def launch(self) -> None:
-        self.process = self.start(self._binary, self._settings)
-
-    def wait_until_ready(self) -> None:
-        self.is_serving = until(f"{self.name} is ready", self._is_ready, START_SECONDS)
+    def launch(self, prefix: Sequence[str] = ()) -> None:
+        """Starts the node, and kills it again unless it becomes ready."""
+        self.process = self.start(self._binary, self._settings, prefix)
+        try:
+            self.wait_until_ready(self.process, START_SECONDS)
+        except BaseException:
+            self.kill()
+            raise
+        self.is_serving = True
 
     def kill(self) -> None:
         self.process.kill()
 
     def drain(self) -> None:
         """Raises an error unless the node exits in time and with success."""
-        os.kill(self.process.pid, signal.SIGTERM)
+        self.process.signal(signal.SIGTERM)
         self.process.finish(STOP_SECONDS)
 
     @contextmanager
@@ -87,32 +90,22 @@ class TlsNode(Node):
             self.is_serving = False
             yield
             self.restarts += 1
-            self._log.rename(self._log.with_suffix(f".{self.restarts}.log"))
             self.launch()
-            self.wait_until_ready()
-
-    def _is_ready(self) -> bool:
-        self.process.check_runs()
-        self.check_ready()
-        return True
 
 
 @contextmanager
 def running_nodes(binary: Path, folder: Path, settings: dict[str, str]) -> Iterator[list[TlsNode]]:
     """Runs the cluster, with its files in `folder`, until the `with` block ends."""
-    make_authority(folder)
-    certificate, key = make_certificate(folder, "relay", "IP:127.0.0.1")
+    authority = Authority(folder)
     # With a secret, the links between nodes are mutual TLS.
-    tls = {"RELAY_TLS_CERT": str(certificate), "RELAY_TLS_KEY": str(key), "RELAY_CLUSTER_SECRET": secrets.token_hex(32)}
+    tls = {"RELAY_CLUSTER_SECRET": secrets.token_hex(32)}
     nodes: list[TlsNode] = []
     with ExitStack() as running:
-        # Each node listens before the next one looks for free ports.
         for name in NODES:
             seeds = {"RELAY_CLUSTER_SEEDS": nodes[0].addresses["GOSSIP"]} if nodes else {}
-            node = TlsNode(name, folder, binary, SETTINGS | tls | seeds | settings)
+            node = TlsNode(name, authority, binary, SETTINGS | tls | seeds | settings)
             node.launch()
             running.callback(node.kill)
-            node.wait_until_ready()
             nodes.append(node)
         until("all nodes are linked", lambda: all(node.metric("waystation_links_up") == 2 for node in nodes))
         yield nodes

@@ -9,13 +9,10 @@ import struct
 import time
 from typing import Any
 
+from tests.nemesis.clients.websocket import BINARY, CLOSE, PING, PONG, UPGRADE, framed
+
 PHOTO_BYTES = 600_000
 SLOW_BYTES_PER_SECOND = 64_000
-UPGRADE = (
-    b"GET / HTTP/1.1\r\nHost: relay\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
-    b"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n\r\n"
-)
-BINARY, CLOSE, PING, PONG = 2, 8, 9, 10
 
 
 class Phone:
@@ -40,7 +37,7 @@ class Phone:
         self._reader, self._writer = await asyncio.open_connection(
             sock=plain, ssl=trust, server_hostname=host, limit=8192
         )
-        self._writer.write(UPGRADE)
+        self._writer.write(UPGRADE % b"/")
         await self._reader.readuntil(b"\r\n\r\n")
         self._send("Handshake", client_id=self.name, features=["answers", "raw"])
         await self._next("HandshakeAck")
@@ -79,7 +76,7 @@ class Phone:
         await self._next("Pong")
 
     def keep_alive(self) -> None:
-        self._write(PING, b"")
+        self._writer.write(framed(PING, b""))
 
     def close(self) -> None:
         self._writer.transport.abort()
@@ -87,13 +84,7 @@ class Phone:
     def _send(self, kind: str, contents: bytes = b"", **members: object) -> None:
         message = {"version": 1, "message_id": secrets.token_hex(8), "timestamp": int(time.time())}
         text = json.dumps(message | {"payload": {"type": kind, **members}}).encode()
-        self._write(BINARY, struct.pack("!I", len(text)) + text + contents)
-
-    def _write(self, opcode: int, data: bytes) -> None:
-        size = len(data)
-        length = struct.pack("!BH", 254, size) if size < 65536 else struct.pack("!BQ", 255, size)
-        # The mask is zero, which saves time.
-        self._writer.write(bytes([128 | opcode]) + (bytes([128 | size]) if size < 126 else length) + bytes(4) + data)
+        self._writer.write(framed(BINARY, struct.pack("!I", len(text)) + text + contents))
 
     async def _next(self, kind: str) -> dict[str, Any]:
         while True:
@@ -121,4 +112,4 @@ class Phone:
             if opcode == CLOSE:
                 raise ConnectionError(f"the node has closed the connection: {data!r}")
             if opcode == PING:
-                self._write(PONG, data)
+                self._writer.write(framed(PONG, data))

@@ -2,15 +2,14 @@
 
 import os
 import re
-import subprocess
 from collections import Counter
 from contextlib import suppress
 from http.client import HTTPException
 from pathlib import Path
 
-from nodes import TlsNode
+from tests.harness.database import Database
+from tests.soak.nodes import TlsNode
 
-QUERY_SECONDS = 60
 DATABASE_FIGURES = {
     "database disk": "pg_database_size(current_database())",
     "database logs": "(SELECT sum(size) FROM pg_ls_waldir())",
@@ -37,10 +36,8 @@ def sample_node(node: TlsNode) -> dict[str, float]:
         node.lock.release()
 
 
-def sample_database(programs: Path, url: str) -> dict[str, float]:
-    query = "SELECT " + ", ".join(DATABASE_FIGURES.values())
-    command = [str(programs / "psql"), "--no-psqlrc", "--no-align", "--tuples-only", f"--command={query}", url]
-    row = subprocess.check_output(command, text=True, env={}, timeout=QUERY_SECONDS)
+def sample_database(database: Database) -> dict[str, float]:
+    row = database.execute("SELECT " + ", ".join(DATABASE_FIGURES.values()))
     return dict(zip(DATABASE_FIGURES, map(float, row.split("|")), strict=True))
 
 

@@ -6,9 +6,9 @@ from collections import Counter
 from pathlib import Path
 from statistics import median
 
-import verdict
-from figures import FIGURES, Figure
-from samples import SERVICES, STEADY, Sample, between, read, series
+from tests.soak import verdict
+from tests.soak.figures import FIGURES, Figure
+from tests.soak.samples import SERVICES, STEADY, Sample, between, read, series
 
 WINDOW_SECONDS = 600
 SHOWN_ERRORS = 10

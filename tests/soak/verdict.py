@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import pairwise
 
-from figures import FIGURES, Figure, Unit
-from samples import NODES, REFERENCE, SERVICES, Sample, between, quantile, series
+from tests.soak.figures import FIGURES, Figure, Unit
+from tests.soak.samples import NODES, REFERENCE, SERVICES, Sample, between, quantile, series
 
 # The longest lifetime that no setting shortens, and that the load depends on, is ten minutes: a TURN allocation's.
 WARM_UP_SECONDS = 900

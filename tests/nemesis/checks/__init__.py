@@ -2,9 +2,9 @@
 
 from collections import defaultdict
 
-from checks import erasures, library, mailboxes, names, nodes, outages, regions, requests
-from checks.admissions import admission
-from checks.run import Finding, Run
+from tests.nemesis.checks import erasures, library, mailboxes, names, nodes, outages, regions, requests
+from tests.nemesis.checks.admissions import admission
+from tests.nemesis.checks.run import Finding, Run
 
 COUNTED = ("stored", "deliver", "acked", "open", "purged", "request", "squat", "register", "probe")
 # A run with fewer than `ENOUGH` of one of these proves nothing.

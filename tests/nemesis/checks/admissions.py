@@ -1,6 +1,6 @@
 """The findings that the manual announces. They are counted, and do not fail a run."""
 
-from checks import ownership
+from tests.nemesis.checks import ownership
 
 EVERYWHERE = {
     "acknowledged blob came back/fault": "it comes again if no live node remembers the acknowledgment",

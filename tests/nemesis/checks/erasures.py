@@ -7,12 +7,12 @@ node that delivered the blob. A restart or a restore cannot, because a starting 
 import math
 from collections.abc import Iterator
 
-from checks.mailboxes import Purge, purges_by_mailbox
-from checks.ownership import Event
-from checks.run import DISASTERS, Fault, Finding, Run
-from clients.dcp import ACCEPTED, REFUSED
-from history import group_by
-from timing import JOIN_SECONDS
+from tests.nemesis.checks.mailboxes import Purge, purges_by_mailbox
+from tests.nemesis.checks.ownership import Event
+from tests.nemesis.checks.run import DISASTERS, Fault, Finding, Run
+from tests.nemesis.clients.dcp import ACCEPTED, REFUSED
+from tests.nemesis.history import group_by
+from tests.nemesis.timing import JOIN_SECONDS
 
 # A cut that ends so soon after a node's start leaves it enough time to hear the others before it gives up.
 SHORT_CUT_SECONDS = 5

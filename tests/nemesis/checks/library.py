@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
-from checks.run import Finding, Run
+from tests.nemesis.checks.run import Finding, Run
 
 Event = dict[str, Any]
 

@@ -4,9 +4,9 @@ import math
 from collections import defaultdict
 from typing import NamedTuple
 
-from checks.ownership import Ownership
-from checks.run import Finding, Run
-from history import group_by
+from tests.nemesis.checks.ownership import Ownership
+from tests.nemesis.checks.run import Finding, Run
+from tests.nemesis.history import group_by
 
 
 class Purge(NamedTuple):

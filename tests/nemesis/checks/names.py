@@ -2,9 +2,9 @@
 
 import math
 
-from checks.run import Finding
-from clients.dcp import ACCEPTED, REFUSED
-from timing import SPREAD_SECONDS
+from tests.nemesis.checks.run import Finding
+from tests.nemesis.clients.dcp import ACCEPTED, REFUSED
+from tests.nemesis.timing import SPREAD_SECONDS
 
 
 def check(run):

@@ -2,8 +2,8 @@
 
 import json
 
-from checks.run import Finding, Run
-from timing import SERVICE_SECONDS, SPREAD_SECONDS
+from tests.nemesis.checks.run import Finding, Run
+from tests.nemesis.timing import SERVICE_SECONDS, SPREAD_SECONDS
 
 HALF_FAILURES = ("tcp", "pair", "database_silent", "database_crash")
 

@@ -3,9 +3,9 @@
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from checks.nodes import meets_one_half_failure
-from checks.run import Finding, Run
-from timing import SERVICE_SECONDS
+from tests.nemesis.checks.nodes import meets_one_half_failure
+from tests.nemesis.checks.run import Finding, Run
+from tests.nemesis.timing import SERVICE_SECONDS
 
 
 class Wait(NamedTuple):

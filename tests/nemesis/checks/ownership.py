@@ -7,9 +7,9 @@ import math
 from collections import defaultdict
 from typing import Any
 
-from checks.run import Fault, Run
-from clients.dcp import REFUSED
-from timing import SPREAD_SECONDS
+from tests.nemesis.checks.run import Fault, Run
+from tests.nemesis.clients.dcp import REFUSED
+from tests.nemesis.timing import SPREAD_SECONDS
 
 Event = dict[str, Any]
 

@@ -2,10 +2,10 @@
 
 from collections.abc import Iterator
 
-from checks.ownership import NOT_COPIED, Event, Ownership
-from checks.run import Finding, Run
-from clients.dcp import ACCEPTED, REFUSED
-from history import group_by
+from tests.nemesis.checks.ownership import NOT_COPIED, Event, Ownership
+from tests.nemesis.checks.run import Finding, Run
+from tests.nemesis.clients.dcp import ACCEPTED, REFUSED
+from tests.nemesis.history import group_by
 
 VAULT_NAME = "vault name"
 

@@ -1,7 +1,7 @@
 """Every request has one outcome, and a vault that is connected answers it."""
 
-from checks.run import Finding
-from history import group_by
+from tests.nemesis.checks.run import Finding
+from tests.nemesis.history import group_by
 
 # A vault counts as connected during a request if its session outlasts the outcome by this much.
 MARGIN_SECONDS = 0.5

@@ -4,8 +4,8 @@ import math
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from history import group_by
-from timing import settle_seconds
+from tests.nemesis.history import group_by
+from tests.nemesis.timing import settle_seconds
 
 PLANNED = {"join", "leave", "grow"}
 DISASTERS = {"rebuild", "restore"}

@@ -6,7 +6,7 @@ import os
 import time
 import uuid
 
-from clients.websocket import TEXT, WebSocket
+from tests.nemesis.clients.websocket import TEXT, WebSocket
 
 ACCEPTED = "ack"
 REFUSED = "RELAY_UNAUTHORIZED"

@@ -6,7 +6,7 @@ import struct
 import time
 import uuid
 
-from clients.websocket import BINARY, WebSocket
+from tests.nemesis.clients.websocket import BINARY, WebSocket
 
 
 def new_name():

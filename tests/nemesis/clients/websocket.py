@@ -1,6 +1,5 @@
 """As much of a WebSocket client (RFC 6455) as the relay needs: it never fragments a message."""
 
-import base64
 import os
 import socket
 import struct
@@ -8,6 +7,11 @@ import time
 
 TEXT, BINARY, CLOSE, PING, PONG = 1, 2, 8, 9, 10
 WRITE_SECONDS = 3
+UPGRADE = (
+    b"GET %s HTTP/1.1\r\nHost: relay\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
+    b"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n\r\n"
+)
+ZERO_MASK = bytes(4)
 
 
 class WebSocket:
@@ -42,7 +46,7 @@ class WebSocket:
     def send(self, opcode, data):
         try:
             self._socket.settimeout(WRITE_SECONDS)
-            self._socket.sendall(_frame(opcode, data))
+            self._socket.sendall(framed(opcode, data, os.urandom(4)))
         except OSError:
             self.has_ended = True
 
@@ -61,11 +65,7 @@ class WebSocket:
                 return
 
     def _upgrade(self, path):
-        key = base64.b64encode(os.urandom(16)).decode()
-        headers = ["Host: relay", "Upgrade: websocket", "Connection: Upgrade", "Sec-WebSocket-Version: 13"]
-        self._socket.sendall(
-            "\r\n".join([f"GET {path} HTTP/1.1", *headers, f"Sec-WebSocket-Key: {key}\r\n\r\n"]).encode()
-        )
+        self._socket.sendall(UPGRADE % path.encode())
         while b"\r\n\r\n" not in self._buffer and (chunk := self._socket.recv(1 << 16)):
             self._buffer += chunk
         head, _, self._buffer = self._buffer.partition(b"\r\n\r\n")
@@ -97,13 +97,15 @@ class WebSocket:
         return buffer[0] & 15, buffer[start : start + size]
 
 
-def _frame(opcode, data):
-    size, mask = len(data), os.urandom(4)
+def framed(opcode: int, data: bytes, mask: bytes = ZERO_MASK) -> bytes:
+    """Returns a client's frame. Load generators leave the mask at zero, which saves time."""
+    size = len(data)
     if size < 126:
         length = struct.pack("!B", 0x80 | size)
     elif size < 1 << 16:
         length = struct.pack("!BH", 0x80 | 126, size)
     else:
         length = struct.pack("!BQ", 0x80 | 127, size)
-    masked = int.from_bytes(data, "big") ^ int.from_bytes((mask * (size // 4 + 1))[:size], "big")
-    return bytes([0x80 | opcode]) + length + mask + masked.to_bytes(size, "big")
+    if mask != ZERO_MASK:
+        data = (int.from_bytes(data) ^ int.from_bytes((mask * (size // 4 + 1))[:size])).to_bytes(size)
+    return bytes([0x80 | opcode]) + length + mask + data

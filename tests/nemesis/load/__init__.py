@@ -2,13 +2,13 @@
 
 import random
 
-from load.erasures import ErasureLoad
-from load.first_clients import await_node
-from load.mailboxes import MailboxLoad
-from load.probes import Probes
-from load.rivals import RivalLoad
-from load.vaults import VaultLoad
-from load.workers import Workers
+from tests.nemesis.load.erasures import ErasureLoad
+from tests.nemesis.load.first_clients import await_node
+from tests.nemesis.load.mailboxes import MailboxLoad
+from tests.nemesis.load.probes import Probes
+from tests.nemesis.load.rivals import RivalLoad
+from tests.nemesis.load.vaults import VaultLoad
+from tests.nemesis.load.workers import Workers
 
 
 class Load:

@@ -5,11 +5,11 @@ from collections import deque
 from contextlib import suppress
 from random import Random
 
-from load.mailboxes import MailboxLoad
-from load.sessions import Mailbox, Reader, Sender, new_blob
-from load.workers import Workers, unique_number
-from testbed.node import Node
-from testbed.setups import Testbed
+from tests.nemesis.load.mailboxes import MailboxLoad
+from tests.nemesis.load.sessions import Mailbox, Reader, Sender, new_blob
+from tests.nemesis.load.workers import Workers, unique_number
+from tests.nemesis.testbed.node import Node
+from tests.nemesis.testbed.setups import Testbed
 
 # The backup has the blobs of so many users. Some go before the first fault, and the others one by one after them.
 FIRST_USERS = 15

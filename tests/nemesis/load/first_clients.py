@@ -6,8 +6,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from random import Random
 
-from load.workers import Workers, unique_number
-from testbed.node import Node
+from tests.nemesis.load.workers import Workers, unique_number
+from tests.nemesis.testbed.node import Node
 
 # A visit returns whether the node gave a final answer, as opposed to none or "try again".
 Visit = Callable[[Random, Node], bool]
@@ -25,7 +25,7 @@ def await_node(workers: Workers, visits: list[Visit], node: Node) -> None:
 
 def _repeat(workers: Workers, visit: Visit, node: Node) -> None:
     rng, process, deadline = Random(unique_number()), node.process, math.inf
-    while workers.is_sending and process.poll() is None and time.monotonic() < deadline:
+    while workers.is_sending and process.exit_code is None and time.monotonic() < deadline:
         with suppress(OSError):
             if visit(rng, node):
                 deadline = min(deadline, time.monotonic() + VISIT_SECONDS)

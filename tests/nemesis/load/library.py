@@ -14,13 +14,13 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from testbed.setups import Testbed
-from testbed.system import comes_true
+from tests.nemesis.testbed.setups import Testbed
+from tests.nemesis.testbed.system import comes_true
 
 PROGRAMS = Path(__file__).parents[1] / "clients/library"
 COMMANDS = {
     "node": ["node", str(PROGRAMS / "in-node.js")],
-    "chromium": [sys.executable, str(PROGRAMS / "in_chromium.py")],
+    "chromium": [sys.executable, "-m", "tests.nemesis.clients.library.in_chromium"],
 }
 # A wipe loses messages by design, and nodes that leave could be all that a client knows.
 UNFIT_FAULTS = {"wipe", "leave", "rebuild", "restore"}
@@ -46,7 +46,7 @@ class Clients:
         self._testbed = testbed
         self._history = testbed.history
         self._traffic = traffic
-        self._nodes = {"ws://{}:{}".format(*node.address): node for node in testbed.nodes}
+        self._nodes = {node.url: node for node in testbed.nodes}
 
     def start(self, cleanup: ExitStack) -> None:
         """Returns when both are connected, and leaves it to `cleanup` to end them."""
@@ -94,7 +94,7 @@ class Clients:
         return 2 * expected + copies + downloads - counts["stored"] - counts["deliver"] - counts["copy"]
 
     def _blobs(self) -> dict[str, float | None]:
-        return {node.name: node.metrics().get("waystation_mailbox_blobs") for node in self._testbed.nodes}
+        return {node.name: node.series().get("waystation_mailbox_blobs") for node in self._testbed.nodes}
 
     @contextmanager
     def _running(self, name: str, plan: str) -> Iterator[None]:

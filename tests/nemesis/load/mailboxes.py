@@ -15,11 +15,11 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from random import Random
 
-from checks.run import Run
-from clients.mailbox import new_name
-from history import group_by
-from load.sessions import Mailbox, NotOwnerError, Reader, Sender, new_blob
-from load.travel import journey
+from tests.nemesis.checks.run import Run
+from tests.nemesis.clients.mailbox import new_name
+from tests.nemesis.history import group_by
+from tests.nemesis.load.sessions import Mailbox, NotOwnerError, Reader, Sender, new_blob
+from tests.nemesis.load.travel import journey
 
 SENDERS = 4
 STRANGERS = 3

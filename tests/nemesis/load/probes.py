@@ -2,11 +2,11 @@
 
 import time
 
-from clients.dcp import ACCEPTED, Vault
-from clients.keys import Key
-from clients.mailbox import MailboxClient, new_name
-from testbed.node import Node
-from timing import SERVICE_SECONDS
+from tests.nemesis.clients.dcp import ACCEPTED, Vault
+from tests.nemesis.clients.keys import Key
+from tests.nemesis.clients.mailbox import MailboxClient, new_name
+from tests.nemesis.testbed.node import Node
+from tests.nemesis.timing import SERVICE_SECONDS
 
 # A probe waits beyond the limit, so that the report can tell late from never.
 PATIENCE_SECONDS = 2 * SERVICE_SECONDS

@@ -9,13 +9,13 @@ import time
 from contextlib import suppress
 from random import Random
 
-from clients.keys import Key
-from clients.mailbox import MailboxClient
-from load.mailboxes import MailboxLoad
-from load.sessions import Mailbox, NotOwnerError, Reader, Sender, new_blob, note_claim
-from load.workers import Workers
-from testbed.node import Node
-from testbed.setups import Testbed
+from tests.nemesis.clients.keys import Key
+from tests.nemesis.clients.mailbox import MailboxClient
+from tests.nemesis.load.mailboxes import MailboxLoad
+from tests.nemesis.load.sessions import Mailbox, NotOwnerError, Reader, Sender, new_blob, note_claim
+from tests.nemesis.load.workers import Workers
+from tests.nemesis.testbed.node import Node
+from tests.nemesis.testbed.setups import Testbed
 
 # So many sessions that were let in stay open at a time, to show whether they lose their access.
 LINGERING_SESSIONS = 100

@@ -1,10 +1,10 @@
 """Mailbox sessions that record everything in the history."""
 
-from clients.dcp import ACCEPTED, REFUSED
-from clients.keys import Key
-from clients.mailbox import MailboxClient, new_name
-from history import History
-from load.workers import unique_number
+from tests.nemesis.clients.dcp import ACCEPTED, REFUSED
+from tests.nemesis.clients.keys import Key
+from tests.nemesis.clients.mailbox import MailboxClient, new_name
+from tests.nemesis.history import History
+from tests.nemesis.load.workers import unique_number
 
 
 class Mailbox:

@@ -4,9 +4,9 @@ import time
 from collections.abc import Iterator
 from random import Random
 
-from load.workers import Workers
-from testbed.node import Node
-from testbed.setups import Testbed
+from tests.nemesis.load.workers import Workers
+from tests.nemesis.testbed.node import Node
+from tests.nemesis.testbed.setups import Testbed
 
 STAY_SECONDS = (3, 10)
 

@@ -5,11 +5,11 @@ import threading
 import time
 from random import Random
 
-from clients.dcp import ACCEPTED, REFUSED, Agent, Vault
-from clients.keys import Key
-from load.travel import journey
-from load.workers import unique_number
-from testbed.node import Node
+from tests.nemesis.clients.dcp import ACCEPTED, REFUSED, Agent, Vault
+from tests.nemesis.clients.keys import Key
+from tests.nemesis.load.travel import journey
+from tests.nemesis.load.workers import unique_number
+from tests.nemesis.testbed.node import Node
 
 AGENTS = 3
 # So many sessions of the second key stay open at a time after they got a name.

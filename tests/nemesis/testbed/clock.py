@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from testbed.system import run
+from tests.nemesis.testbed.system import run
 
 
 def skewed_clock(seconds, folder):

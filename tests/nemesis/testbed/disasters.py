@@ -6,11 +6,11 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from random import Random
 
-from testbed.network import both_ways
-from testbed.node import Node
-from testbed.node_faults import bring_up
-from testbed.setups import Testbed
-from timing import JOIN_SECONDS
+from tests.nemesis.testbed.network import both_ways
+from tests.nemesis.testbed.node import Node
+from tests.nemesis.testbed.node_faults import bring_up
+from tests.nemesis.testbed.setups import Testbed
+from tests.nemesis.timing import JOIN_SECONDS
 
 # A region's lines work at once, or while its nodes still wait for the other regions, or only after they have given up.
 LINE_DELAYS = [0, 0, 3, JOIN_SECONDS + 4]

@@ -6,7 +6,7 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
-from checks.nodes import listed_in
+from tests.nemesis.checks.nodes import listed_in
 
 WHOLE_SECONDS = 30
 # After this long, the output shows what each node still lacks.
@@ -82,7 +82,7 @@ def check_at_rest(testbed, before=None):
 def _ended_nodes(testbed):
     ended = [node for node in testbed.nodes if not node.runs()]
     for node in ended:
-        what = f"{node}: exit code {node.process.returncode}, {node.output()[-300:]}"
+        what = f"{node}: exit code {node.process.exit_code}, {node.output()[-300:]}"
         testbed.history.trouble("a node ended by itself", what)
     return ended
 

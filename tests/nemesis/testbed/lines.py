@@ -11,8 +11,8 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from testbed.network import ROUTER, Machine, Network
-from testbed.system import ENVIRONMENT, run
+from tests.nemesis.testbed.network import ROUTER, Machine, Network
+from tests.nemesis.testbed.system import ENVIRONMENT, run
 
 ROUND_TRIP_SECONDS = {
     frozenset({one, other}): seconds

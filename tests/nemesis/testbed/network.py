@@ -5,26 +5,43 @@ Clients run in the namespace of the bridge. Their packets are not forwarded, so 
 
 import itertools
 import os
+import subprocess
 import sys
 import threading
 from contextlib import contextmanager
 
-from testbed.system import run
+from tests.harness.tools import installed
+from tests.nemesis.testbed.system import run
 
 SUBNET = "10.77.0"
 # Packets between regions pass the machine of this name.
 ROUTER = "router"
 OUTER_NAMESPACE = "NEMESIS_OUTER_NAMESPACE"
+# These commands fail on a machine that lacks something.
+NEEDS = {
+    "network and mount namespaces": "mount -t tmpfs tmpfs /run",
+    "bridges and veth pairs": "ip link add name hub type bridge && ip link add name one type veth peer name other",
+    "nftables for bridges": """nft 'add table bridge t; add chain bridge t c { type filter hook forward priority 0; };
+        add rule bridge t c ether type ip numgen random mod 100 lt 20 drop'""",
+}
+NEEDS_OF_REGIONS = {"access to /dev/net/tun": "ip tuntap add lines mode tun"}
 
 
-def enter_private_namespaces():
-    """Starts this program again in network and mount namespaces of its own, unless it is in them. Call this first."""
+def is_in_private_namespaces():
     current = os.readlink("/proc/self/ns/net")
-    if os.environ.get(OUTER_NAMESPACE, current) != current:
-        return
+    return os.environ.get(OUTER_NAMESPACE, current) != current
+
+
+def enter_private_namespaces(has_regions):
+    """Starts this program again in network and mount namespaces of its own, where nothing can be fetched."""
+    installed("ip", "iproute2")
+    installed("nft", "nftables")
     command = ["unshare", "--mount", "--net", *(["--map-root-user"] if os.getuid() else [])]
-    environment = {**os.environ, OUTER_NAMESPACE: current, "PYTHONDONTWRITEBYTECODE": "1"}
-    os.execvpe(command[0], [*command, sys.executable, *sys.argv], environment)
+    for need, probe in (NEEDS | (NEEDS_OF_REGIONS if has_regions else {})).items():
+        if subprocess.call([*command, "sh", "-c", probe]):
+            sys.exit(f"This test needs {need}.")
+    environment = os.environ | {OUTER_NAMESPACE: os.readlink("/proc/self/ns/net")}
+    os.execvpe(command[0], [*command, sys.executable, *sys.orig_argv[1:]], environment)
 
 
 class Machine:
@@ -44,7 +61,7 @@ class Network:
     """The bridge. It keeps its file of host names in `folder`."""
 
     def __init__(self, folder):
-        if OUTER_NAMESPACE not in os.environ:
+        if not is_in_private_namespaces():
             raise RuntimeError("call enter_private_namespaces() first")
         self._numbers = itertools.count(11)
         self._rules = []

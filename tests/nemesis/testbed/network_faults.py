@@ -5,9 +5,9 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from random import Random
 
-from testbed.network import both_ways, one_way, random_share
-from testbed.node import Node
-from testbed.setups import SMALLEST_CLUSTER, Testbed
+from tests.nemesis.testbed.network import both_ways, one_way, random_share
+from tests.nemesis.testbed.node import Node
+from tests.nemesis.testbed.setups import SMALLEST_CLUSTER, Testbed
 
 LOSS_PERCENT = 20
 # The usual load overfills a line of this rate.

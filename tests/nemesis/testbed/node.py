@@ -1,11 +1,14 @@
 """A node on a machine of its own. Its data directory and its log outlive its processes."""
 
-import http.client
 import shutil
 import socket
 import subprocess
+from contextlib import suppress
+from http.client import HTTPException
 
-from testbed.system import ENVIRONMENT, run
+from tests.harness import node
+from tests.harness.process import Process
+from tests.nemesis.testbed.system import ENVIRONMENT, run
 
 CLIENT_PORT = 8080
 GOSSIP_PORT = 7401
@@ -15,6 +18,9 @@ SETTINGS = {
     "RELAY_GRPC_ADDR": "0.0.0.0:7400",
     "RELAY_GOSSIP_ADDR": f"0.0.0.0:{GOSSIP_PORT}",
     "RELAY_ADMIN_ADDR": "127.0.0.1:9091",
+    # These keep their defaults, so the client port has the metrics, and a drain takes its time.
+    "RELAY_METRICS_ADDR": "",
+    "RELAY_DRAIN_TIMEOUT_SECS": "",
     "RELAY_P2P_ENABLED": "false",
     "RELAY_TURN_ENABLED": "false",
     # All clients have one address, and no limit may be the reason for a refusal.
@@ -28,52 +34,36 @@ SETTINGS = {
 }
 
 
-class Node:
-    """A node of the cluster named `cluster`, with its files in `folder`. Clients connect to `address`."""
+class Node(node.Node):
+    """A node of the cluster named `cluster`, with its files in `folder`. Clients connect to `url`."""
+
+    process: Process
 
     def __init__(self, machine, cluster, binary, folder, settings, database=None):
-        self.name, self.ip = machine.name, machine.ip
-        self.address = (machine.ip, CLIENT_PORT)
-        self.cluster, self.database = cluster, database
-        self.binary = binary
-        self.log = folder / f"{self.name}.log"
-        self.process = None
-        self._inside = machine.inside
-        self._data, self._backup = folder / self.name, folder / f"{self.name}-backup"
-        own = {"RELAY_NODE_ID": self.name, "RELAY_ADVERTISE_HOST": self.ip, "RELAY_DATA_DIR": str(self._data)}
-        self.settings = SETTINGS | own | (database.settings if database else {}) | settings
+        super().__init__(machine.name, "default", folder, machine.ip)
+        self.ip, self._inside = machine.ip, machine.inside
+        self.addresses = dict.fromkeys(("LISTEN", "METRICS"), f"{self.ip}:{CLIENT_PORT}")
+        self.cluster, self.database, self.binary = cluster, database, binary
+        self._backup = folder / f"{self.name}-backup"
+        own = {"RELAY_ADVERTISE_HOST": self.ip} | (database.settings if database else {})
+        self.settings = ENVIRONMENT | SETTINGS | own | settings
 
     def __repr__(self):
         return self.name
 
-    def start(self, seeds):
+    def launch(self, seeds):
         addresses = ",".join(f"{seed.ip}:{GOSSIP_PORT}" for seed in seeds)
-        environment = ENVIRONMENT | self.settings | {"RELAY_CLUSTER_SEEDS": addresses}
-        with self.log.open("ab") as log:
-            self.process = subprocess.Popen([*self._inside, self.binary], env=environment, stdout=log, stderr=log)
+        self.process = self.start(self.binary, self.settings | {"RELAY_CLUSTER_SEEDS": addresses}, self._inside)
 
     def connect(self, seconds):
-        return socket.create_connection(self.address, seconds)
+        return socket.create_connection((self.ip, CLIENT_PORT), seconds)
 
     def runs(self):
-        return self.process is not None and self.process.poll() is None
-
-    def signal(self, number):
-        self.process.send_signal(number)
+        return hasattr(self, "process") and self.process.exit_code is None
 
     def kill(self):
-        if self.process:
+        if self.runs():
             self.process.kill()
-            self.process.wait()
-
-    def stop(self, seconds):
-        """Lets the node drain, kills it if that takes too long, and returns its exit code."""
-        self.process.terminate()
-        try:
-            self.process.wait(seconds)
-        except subprocess.TimeoutExpired:
-            self.kill()
-        return self.process.returncode
 
     def wipe(self):
         shutil.rmtree(self._data)
@@ -91,17 +81,18 @@ class Node:
         else:
             self.wipe()
 
-    def output(self):
-        return self.log.read_text(errors="replace") if self.log.exists() else ""
-
     def is_ready(self):
-        return self._get("/ready") is not None
+        with suppress(OSError, HTTPException):
+            self.check_ready()
+            return True
+        return False
 
-    def metrics(self):
+    def series(self):
         """The value of each series; none if the node does not answer."""
-        lines = (self._get("/metrics") or "").splitlines()
-        series = (line.rpartition(" ") for line in lines if line and not line.startswith("#"))
-        return {name: float(value) for name, _, value in series}
+        with suppress(OSError, HTTPException):
+            rows = (line.rpartition(" ") for line in self.metrics().splitlines() if line and not line.startswith("#"))
+            return {name: float(value) for name, _, value in rows}
+        return {}
 
     def admin(self, *arguments):
         """Runs `waystation admin` on the node's machine, and returns its exit code and its output."""
@@ -109,15 +100,3 @@ class Node:
         output = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
         done = subprocess.run(command, env=ENVIRONMENT, timeout=90, check=False, **output)
         return done.returncode, done.stdout.strip()
-
-    def _get(self, path):
-        """The body of a successful response, or None."""
-        connection = http.client.HTTPConnection(*self.address, timeout=3)
-        try:
-            connection.request("GET", path)
-            response = connection.getresponse()
-            return response.read().decode() if response.status == 200 else None
-        except (OSError, http.client.HTTPException):
-            return None
-        finally:
-            connection.close()

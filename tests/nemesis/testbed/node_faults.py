@@ -10,8 +10,8 @@ from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from random import Random
 
-from testbed.setups import Testbed, fewest_nodes
-from testbed.system import comes_true
+from tests.nemesis.testbed.setups import Testbed, fewest_nodes
+from tests.nemesis.testbed.system import comes_true
 
 MOST_NODES = 7
 # A federation grows by so many nodes beyond its smallest size.
@@ -59,9 +59,9 @@ def kill_users(testbed: Testbed, rng: Random) -> AbstractContextManager[str]:
 def pause(testbed, rng):
     node = testbed.victims(rng)[0]
     with testbed.out_of_reach([node]):
-        node.signal(signal.SIGSTOP)
+        node.process.signal(signal.SIGSTOP)
         yield node.name
-        node.signal(signal.SIGCONT)
+        node.process.signal(signal.SIGCONT)
 
 
 @contextmanager
@@ -74,7 +74,7 @@ def drain(testbed, rng):
 
 
 def _stop(testbed, node):
-    if code := node.stop(90):
+    if code := node.process.stop(90):
         testbed.history.trouble("a drain failed", f"{node}: exit code {code}")
 
 
@@ -105,7 +105,7 @@ def blackout(testbed, rng):
     nodes = rng.sample(testbed.nodes, len(testbed.nodes))
     with testbed.out_of_reach(nodes):
         for node in nodes:
-            node.signal(signal.SIGKILL)
+            node.process.signal(signal.SIGKILL)
         for node in nodes:
             node.kill()
         yield f"{nodes}, back in this order"
@@ -148,7 +148,7 @@ def leave(testbed, rng):
 def _evacuate(testbed, node):
     """Deletes the node's data if the command says that it may be deleted, and otherwise starts the node again."""
     code, text = node.admin("drain", "--evacuate", "--watch", "--timeout", "60")
-    node.stop(70)
+    node.process.stop(70)
     testbed.history.note("evacuated", node=node.name, code=code, text=text[-300:])
     if code == 0:
         testbed.remove_node(node)

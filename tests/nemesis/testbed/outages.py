@@ -4,9 +4,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from random import Random
 
-from testbed.database import Database
-from testbed.network import both_ways
-from testbed.setups import Testbed
+from tests.nemesis.testbed.database import Database
+from tests.nemesis.testbed.network import both_ways
+from tests.nemesis.testbed.setups import Testbed
 
 
 @contextmanager
@@ -23,7 +23,7 @@ def _outage(testbed: Testbed, database: Database) -> Iterator[str]:
 @contextmanager
 def _crashed(databases: list[Database]) -> Iterator[None]:
     for database in databases:
-        database.crash()
+        database.stop()
     yield
     for database in databases:
         database.start()

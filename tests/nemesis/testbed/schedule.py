@@ -8,10 +8,10 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from history import History
-from testbed import disasters, network_faults, node_faults, outages
-from testbed.setups import DATABASE_CLUSTERS, FEDERATIONS, TWO_DATABASES, Testbed
-from timing import SPREAD_SECONDS
+from tests.nemesis.history import History
+from tests.nemesis.testbed import disasters, network_faults, node_faults, outages
+from tests.nemesis.testbed.setups import DATABASE_CLUSTERS, FEDERATIONS, TWO_DATABASES, Testbed
+from tests.nemesis.timing import SPREAD_SECONDS
 
 NETWORK = ["halves", "isolate", "bridge", "pair", "oneway", "udp", "tcp", "loss", "flap"]
 DATABASE = ["database_some", "database_all", "database_split"]

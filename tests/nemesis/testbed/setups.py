@@ -10,13 +10,13 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
 
-from testbed.clock import skewed_clock
-from testbed.database import Database, running_database
-from testbed.lines import Lines
-from testbed.network import Network
-from testbed.node import Node
-from testbed.system import comes_true
-from timing import settle_seconds
+from tests.nemesis.testbed.clock import skewed_clock
+from tests.nemesis.testbed.database import Database
+from tests.nemesis.testbed.lines import Lines
+from tests.nemesis.testbed.network import Network
+from tests.nemesis.testbed.node import Node
+from tests.nemesis.testbed.system import comes_true
+from tests.nemesis.timing import settle_seconds
 
 FEDERATIONS = ("federation", "federation-postgres", "federation-mixed")
 TWO_DATABASES = "two-postgres"
@@ -48,7 +48,6 @@ class Plan:
     nodes: int = 5
     skew: int = 0
     old_binary: Path | None = None
-    postgres_programs: Path | None = None
     settings: dict = field(default_factory=dict)
     mbit: float = 10
     regions: int = 3
@@ -143,7 +142,7 @@ class Testbed:
 
     def start(self, node):
         self.history.note("started", node=node.name, is_old=node.binary == self.plan.old_binary)
-        node.start(seeds=self.members(node.cluster))
+        node.launch(seeds=self.members(node.cluster))
         self.on_start(node)
 
     def becomes_whole(self, seconds):
@@ -157,7 +156,7 @@ class Testbed:
         return "federation" if self.is_federation else self.plan.setup
 
     def _view(self, node):
-        metrics = node.metrics()
+        metrics = node.series()
         return {
             "live": metrics.get('waystation_cluster_members{state="live"}'),
             "links": metrics.get("waystation_links_up"),
@@ -176,8 +175,12 @@ class Testbed:
 
     def _start_databases(self, cleanup: ExitStack) -> None:
         for name in ("db1", "db2") if self.plan.setup == TWO_DATABASES else ("db",):
-            machine, log = self.network.add_machine(name), self._folder / f"{name}.log"
-            self.databases.append(cleanup.enter_context(running_database(self.plan.postgres_programs, machine, log)))
+            folder = cleanup.enter_context(tempfile.TemporaryDirectory(prefix="waystation-database-"))
+            database = Database(self.network.add_machine(name), Path(folder))
+            cleanup.callback(database.stop)
+            database.start()
+            cleanup.callback(shutil.copy, database.log, self._folder / f"{name}.log")
+            self.databases.append(database)
 
     def _federate(self, cleanup: ExitStack) -> None:
         self.lines = Lines(self.network, self.plan.mbit, self.plan.loss)

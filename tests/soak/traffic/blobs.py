@@ -3,11 +3,11 @@
 import secrets
 from contextlib import ExitStack
 
-from clients.keys import Key
-from clients.mailbox import MailboxClient, new_name
-from nodes import TlsNode
-from traffic.sockets import SocketVisits
-from traffic.visits import TIMEOUT_SECONDS, Receiver, expect
+from tests.nemesis.clients.keys import Key
+from tests.nemesis.clients.mailbox import MailboxClient, new_name
+from tests.soak.nodes import TlsNode
+from tests.soak.traffic.sockets import SocketVisits
+from tests.soak.traffic.visits import TIMEOUT_SECONDS, Receiver, expect
 
 # RocksDB keeps the small ones in its tables and the others in blob files.
 SIZES = [256] * 12 + [2048] * 7 + [16384]

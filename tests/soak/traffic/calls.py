@@ -9,9 +9,9 @@ from functools import partial
 
 from aioice import stun, turn
 
-from cluster import credentials
-from nodes import TlsNode
-from traffic.visits import TIMEOUT_SECONDS, Resident, Traffic, Visits
+from tests.harness.node import turn_credentials
+from tests.soak.nodes import TlsNode
+from tests.soak.traffic.visits import TIMEOUT_SECONDS, Resident, Traffic, Visits
 
 DATAGRAM_BYTES = 160
 CREDENTIALS_SECONDS = 30 * 86400
@@ -111,5 +111,5 @@ class CallVisits(Visits[Phone, Phone]):
 
 def _new_user() -> tuple[str, str, int, int]:
     """Returns the arguments that aioice's clients take after the server."""
-    username, password = credentials(secrets.token_hex(8), CREDENTIALS_SECONDS)
+    username, password = turn_credentials(secrets.token_hex(8), CREDENTIALS_SECONDS)
     return username, password, turn.DEFAULT_ALLOCATION_LIFETIME, turn.DEFAULT_CHANNEL_REFRESH_TIME

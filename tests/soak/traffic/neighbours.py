@@ -4,8 +4,8 @@ import asyncio
 import os
 import secrets
 
-from phone import PHOTO_BYTES, Phone
-from traffic.visits import Traffic
+from tests.soak.phone import PHOTO_BYTES, Phone
+from tests.soak.traffic.visits import Traffic
 
 PAIRS = 3
 TIMEOUT_SECONDS = 60

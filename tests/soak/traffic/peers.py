@@ -6,7 +6,7 @@ import subprocess
 import threading
 from pathlib import Path
 
-from traffic.visits import Traffic
+from tests.soak.traffic.visits import Traffic
 
 
 def run_peers(traffic: Traffic, authority: Path) -> None:

@@ -6,8 +6,8 @@ import tempfile
 import time
 from pathlib import Path
 
-from samples import REFERENCE
-from traffic.visits import Traffic
+from tests.soak.samples import REFERENCE
+from tests.soak.traffic.visits import Traffic
 
 PAUSE_SECONDS = 0.5
 ROUND_TRIPS = 8

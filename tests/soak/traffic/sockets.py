@@ -5,9 +5,9 @@ import select
 import struct
 from collections import deque
 
-from clients.keys import Key
-from clients.websocket import CLOSE, WebSocket
-from traffic.visits import Receiver, Resident, Sender, Traffic, Visits
+from tests.nemesis.clients.keys import Key
+from tests.nemesis.clients.websocket import CLOSE, WebSocket
+from tests.soak.traffic.visits import Receiver, Resident, Sender, Traffic, Visits
 
 NORMAL_CLOSURE = struct.pack("!H", 1000)
 RETURNING_KEYS = 50

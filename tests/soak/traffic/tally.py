@@ -3,7 +3,7 @@
 import threading
 from collections import Counter, defaultdict
 
-from samples import REFERENCE, SERVICES, Sample, quantile
+from tests.soak.samples import REFERENCE, SERVICES, Sample, quantile
 
 
 class Tally:

@@ -3,10 +3,10 @@
 import secrets
 from contextlib import ExitStack
 
-from clients.dcp import ACCEPTED, Agent, Vault
-from nodes import TlsNode
-from traffic.sockets import SocketVisits
-from traffic.visits import TIMEOUT_SECONDS, expect
+from tests.nemesis.clients.dcp import ACCEPTED, Agent, Vault
+from tests.soak.nodes import TlsNode
+from tests.soak.traffic.sockets import SocketVisits
+from tests.soak.traffic.visits import TIMEOUT_SECONDS, expect
 
 REQUEST_SECONDS = 60
 RESPONSE = "x" * 400

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Generic, TypeVar
 
-from nodes import TlsNode
-from traffic.tally import Tally
+from tests.soak.nodes import TlsNode
+from tests.soak.traffic.tally import Tally
 
 TIMEOUT_SECONDS = 5
 RETRY_SECONDS = 0.5

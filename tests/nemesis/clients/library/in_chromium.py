@@ -1,14 +1,15 @@
 """Runs exchange.js in a page with IndexedDB, and prints its events until the input is closed.
 
-usage: in_chromium.py PLAN
+Its argument is the plan.
 """
 
 import json
 import select
 import sys
 
-from browser import tab
-from website import LIBRARY_PAGE, ROOT, serving
+from tests.client.website import LIBRARY_PAGE, serving
+from tests.console.browser import tab
+from tests.harness.tools import ROOT
 
 POLL_SECONDS = 0.2
 START = """async (plan) => {

@@ -1,24 +1,23 @@
 """Measures attachments between shells, with admission, and fails if a figure misses its target."""
 
-import argparse
 import filecmp
 import os
 import re
 import secrets
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from database import running_database
-from metered_line import Direction, line_to
-from node import Node
-from process import Process
-from report import CheckError, Report
-from until import until
+import pytest
+
+from tests.attachments.metered_line import Direction, line_to
+from tests.harness.database import running_database
+from tests.harness.node import Node
+from tests.harness.process import Process
+from tests.harness.until import until
 
 MB = 1_000_000
 MIB = 1 << 20
@@ -29,22 +28,18 @@ TIMEOUT_SECONDS = 1800
 class Scene:
     """The nodes and the devices of one load, which all end with `stack`."""
 
-    def __init__(self, stack: ExitStack, binary: Path, postgres: Path | None) -> None:
-        self.stack, self._binary = stack, binary
-        self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="waystation-attachments-")))
+    def __init__(self, stack: ExitStack, binary: Path, folder: Path) -> None:
+        self.stack, self._binary, self.folder = stack, binary, folder
         self.nodes = [Node(name, "eu", self.folder) for name in ("first", "second")]
         self._admission = {"RELAY_AUTH_SECRET": secrets.token_hex(32)}
         self.settings = self._admission | {"RELAY_CLUSTER_SEEDS": self.nodes[0].addresses["GOSSIP"]}
-        if postgres:
-            url = stack.enter_context(running_database(postgres)).url
-            self.settings |= {"RELAY_STORAGE_BACKEND": "postgres", "RELAY_POSTGRES_URL": url}
         self._tokens: dict[str, str] = {}
         # The highest resident memory that each process has been seen with, in bytes.
         self.peaks: dict[Process, int] = {}
 
     def start_node(self, node: Node) -> Process:
         process = self.stack.enter_context(node.start(self._binary, self.settings))
-        until(f"{node.name} is ready", lambda: node.check_ready() is None)  # type: ignore[func-returns-value]
+        node.wait_until_ready(process)
         self.peaks[process] = 0
         return process
 
@@ -84,8 +79,7 @@ class Scene:
 
     def check_copy(self, device: str, file: Path) -> None:
         (copy,) = (self.folder / device).glob(f"*/{file.stem}*")
-        if not filecmp.cmp(file, copy, shallow=False):
-            raise CheckError(f"the copy of {device} differs")
+        assert filecmp.cmp(file, copy, shallow=False)
         copy.unlink()
 
     def _output(self, *words: str | Path) -> str:
@@ -103,12 +97,28 @@ def peak_memory(process: Process) -> int:
 def judge(figures: dict[str, tuple[float, float]], is_binding: bool = True) -> None:
     for name, (figure, most) in figures.items():
         print(f"    {name}: {figure:.3f} (at most {most:g})", flush=True)
-    if missed := [name for name, (figure, most) in figures.items() if is_binding and figure > most]:
-        raise CheckError("; ".join(missed))
+    if is_binding:
+        assert [name for name, (figure, most) in figures.items() if figure > most] == []
 
 
-def group(scene: Scene, megabytes: int, devices: int) -> None:
-    """One file for many devices, four fifths of them offline, with the default limits."""
+@pytest.fixture(params=["rocksdb", "postgres"])
+def scene(request, binary, tmp_path):
+    with ExitStack() as stack:
+        scene = Scene(stack, binary, tmp_path)
+        if request.param == "postgres":
+            scene.settings |= stack.enter_context(running_database()).settings
+        yield scene
+
+
+@pytest.fixture
+def megabytes(pytestconfig):
+    """The size of a small file."""
+    return max(2, pytestconfig.option.attachment_mb // 100)
+
+
+def test_a_file_for_many_devices_is_uploaded_and_stored_once(scene, megabytes, pytestconfig):
+    """Four fifths of the devices are offline, and the node has its default limits."""
+    devices = pytestconfig.option.devices
     node, names, file = scene.nodes[0], [f"device-{number}" for number in range(devices)], scene.file(megabytes)
     scene.start_node(node)
     _, *ids = map(scene.device, ["alice", *names])
@@ -127,8 +137,9 @@ def group(scene: Scene, megabytes: int, devices: int) -> None:
     judge({"MB uploaded": (line.up.carried / MB, 1.1 * megabytes), "MB stored": (stored / MB, 1.1 * megabytes)})
 
 
-def kills(scene: Scene, megabytes: int, judges_memory: bool) -> None:
-    """One file across two nodes, while the sender, then its node, and then the recipient are killed."""
+def test_a_large_file_resumes_after_three_kills(scene, pytestconfig):
+    """The file crosses two nodes, while the sender, then its node, and then the recipient are killed."""
+    megabytes = pytestconfig.option.attachment_mb
     size, file = megabytes * MB, scene.file(megabytes)
     scene.settings["RELAY_MAX_STORAGE_BYTES"] = str(2 * size)
     nodes = [scene.start_node(node) for node in scene.nodes]
@@ -145,8 +156,7 @@ def kills(scene: Scene, megabytes: int, judges_memory: bool) -> None:
     nodes.append(scene.start_node(scene.nodes[0]))
     scene.finish(sender)
     scene.watch(recipient)
-    if hers.up.faults or his.down.faults:
-        raise CheckError("a command has ended before its fault")
+    assert not hers.up.faults and not his.down.faults, "a command has ended before its fault"
     scene.finish(scene.receive("bob", his.urls))
     print(f"    seconds for both directions: {time.monotonic() - began:.1f}")
     scene.check_copy("bob", file)
@@ -158,10 +168,10 @@ def kills(scene: Scene, megabytes: int, judges_memory: bool) -> None:
     judge({
         "MiB of a command": (max(peak for each, peak in scene.peaks.items() if each not in nodes) / MIB, 64),
         "MiB of a node": (max(scene.peaks[node] for node in nodes) / MIB, 256),
-    }, judges_memory)
+    }, is_binding=not pytestconfig.option.unoptimised)
 
 
-def slow_line(scene: Scene, megabytes: int, judges_time: bool) -> None:
+def test_messages_pass_a_file_on_a_slow_line(scene, megabytes, pytestconfig):
     """Texts and offers from a file's sender to its recipient, from the start of `send` until they are saved."""
     file, text = scene.file(megabytes), scene.folder / "text"
     text.write_text("v=0\n" * 500)
@@ -193,32 +203,4 @@ def slow_line(scene: Scene, megabytes: int, judges_time: bool) -> None:
     judge({
         f"seconds for the slowest of {len(up)} during the upload": (max(up), 1),
         f"seconds for the slowest of {len(down)} during the download": (max(down), 1),
-    }, judges_time)
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("binary", type=Path)
-    parser.add_argument("postgres", type=Path, help="the folder with PostgreSQL's programs")
-    parser.add_argument("--megabytes", type=int, default=2000, help="of the large file; the others have a hundredth")
-    parser.add_argument("--devices", type=int, default=50)
-    parser.add_argument("--unoptimised", action="store_true", help="print times and memory without judging them")
-    parser.add_argument("--only", default="", help="a regular expression for the loads, such as 'kills.*RocksDB'")
-    given, report = parser.parse_args(), Report()
-    small = max(2, given.megabytes // 100)
-    loads: dict[str, Callable[[Scene], None]] = {
-        f"{small} MB to {given.devices} devices": lambda scene: group(scene, small, given.devices),
-        f"{given.megabytes} MB through three kills": lambda scene: kills(scene, given.megabytes, not given.unoptimised),
-        f"messages beside {small} MB at 10 Mbit/s": lambda scene: slow_line(scene, small, not given.unoptimised),
-    }
-    for store, postgres in [("RocksDB", None), ("PostgreSQL", given.postgres)]:
-        for name, load in loads.items():
-            if re.search(given.only, title := f"{name}, on {store}"):
-                with report.check(title), ExitStack() as stack:
-                    load(Scene(stack, given.binary.resolve(), postgres))
-    print(report)
-    return 1 if report.failed or not report.passed else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    }, is_binding=not pytestconfig.option.unoptimised)

@@ -13,12 +13,12 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager
 from http.client import HTTPException
-from pathlib import Path
 
-import loopback
-from load import Load, Message
-from servers import Cluster
-from users import Agent, JetStreamUser, Mailbox, NatsUser, Vault
+from tests.harness import loopback
+from tests.harness.tools import provided
+from tests.overload.load import Load, Message
+from tests.overload.servers import Cluster
+from tests.overload.users import Agent, JetStreamUser, Mailbox, NatsUser, Vault
 
 # For ten heavy clients there is a light one, which sends a message every ten seconds.
 HEAVY_PER_LIGHT, LIGHT_RATE = 10, 0.1
@@ -35,9 +35,9 @@ def connected(options: Namespace, side: str, work: str) -> Iterator[tuple[Cluste
     count = options.clients + math.ceil(options.clients / HEAVY_PER_LIGHT)
     with Cluster(1 if work == "burst" else options.nodes, has_quota=work != "burst") as cluster:
         if side == "relay":
-            cluster.start_relay(options.binary, dict(setting.split("=", 1) for setting in options.set))
+            cluster.start_relay(provided("tools/binary.sh"), dict(setting.split("=", 1) for setting in options.set))
         else:
-            cluster.start_nats(options.nats, count if work == "blobs" else 0)
+            cluster.start_nats(provided("tools/nats.sh"), count if work == "blobs" else 0)
         with closing(crowd(cluster, side, work, range(count), options.clients)) as load:
             # Servers finish their handshakes in the background, and NATS pings each new client.
             load.offer(time.monotonic(), min(3, options.seconds / 5), 0, 0)
@@ -196,8 +196,6 @@ def burst(options: Namespace, side: str) -> None:
 def parse_options() -> Namespace:
     parser = ArgumentParser(description=__doc__, formatter_class=ArgumentDefaultsHelpFormatter)
     add, sides, works = parser.add_argument, ["relay", "nats"], ["blobs", "requests", "burst"]
-    add("binary", type=Path)
-    add("nats", type=Path)
     add("--sides", nargs="+", choices=sides, default=sides, help="all get multiples of the first one's capacity")
     add("--work", nargs="+", choices=works, default=works, help="what to measure")
     add("--factors", nargs="*", type=float, default=[1, 2, 5], help="multiples of the capacity to offer")

@@ -11,14 +11,15 @@ import time
 import traceback
 from pathlib import Path
 
-import checks
-from history import History
-from load import Load
-from load.library import UNFIT_FAULTS, Traffic, running_clients
-from testbed import disasters, health, schedule
-from testbed.network import enter_private_namespaces
-from testbed.setups import SETUPS, Plan, fewest_nodes, running_testbed
-from timing import SPREAD_SECONDS
+from tests.harness.tools import installed, javascript, provided
+from tests.nemesis import checks
+from tests.nemesis.history import History
+from tests.nemesis.load import Load
+from tests.nemesis.load.library import UNFIT_FAULTS, Traffic, running_clients
+from tests.nemesis.testbed import disasters, health, schedule
+from tests.nemesis.testbed.network import enter_private_namespaces, is_in_private_namespaces
+from tests.nemesis.testbed.setups import FEDERATIONS, SETUPS, Plan, fewest_nodes, running_testbed
+from tests.nemesis.timing import SPREAD_SECONDS
 
 # The load goes on for so long after everything must have settled, so that what is still wrong shows.
 CALM_SECONDS = 5
@@ -31,7 +32,6 @@ def absolute_path(text):
 def argument_parser():
     parser = argparse.ArgumentParser(description=__doc__)
     add = parser.add_argument
-    add("binary", type=absolute_path)
     add("--setup", choices=SETUPS, default="cluster")
     add("--load", choices=LOADS, default="protocol", help="clients that write frames by hand, or the library")
     add("--seed", type=int, default=1, help="fixes the faults and their lengths, and not the timing of the clients")
@@ -48,8 +48,6 @@ def argument_parser():
     add("--churners", type=int, default=2, help="clients that store, purge and look without a pause")
     add("--messages", type=int, default=10_000, help="small messages of the load `library`, half in each direction")
     add("--files", type=int, default=6, help="files of 20 MB of the load `library`, half in each direction")
-    add("--old-binary", type=absolute_path, help="the release of the old node or region in the mixed set-ups")
-    add("--postgres-programs", type=absolute_path, help="the folder with initdb, for the set-ups with PostgreSQL")
     add("--env", action="append", default=[], metavar="NAME=VALUE", help="a setting for all nodes")
     add("--tolerate", action="append", default=[], metavar="TITLE", help="a finding that does not fail the run")
     add("--keep", type=absolute_path, metavar="FOLDER", help="save the history and the logs there")
@@ -62,10 +60,6 @@ def plan_of(options):
     nodes = options.nodes or max(5, fewest)
     if nodes < fewest:
         raise ValueError(f"the set-up {options.setup} needs {fewest} nodes or more")
-    if options.setup.endswith("mixed") and not options.old_binary:
-        raise ValueError(f"the set-up {options.setup} needs --old-binary")
-    if options.setup.endswith("postgres") and not options.postgres_programs:
-        raise ValueError(f"the set-up {options.setup} needs --postgres-programs")
     if not options.mbit > 0:
         raise ValueError("--mbit must be above 0")
     if not 0 <= options.loss < 100:
@@ -74,9 +68,10 @@ def plan_of(options):
     if options.load == "library":
         # Expired notices count as blobs until they are swept, and the run waits for empty stores.
         settings.setdefault("RELAY_CLEANUP_INTERVAL", "10")
-    old_binary, programs = options.old_binary, options.postgres_programs
+    binary = provided("tools/binary.sh")
+    old_binary = provided("with-release.sh", "--print").resolve() if options.setup.endswith("mixed") else None
     lines = {"mbit": options.mbit, "regions": options.regions, "loss": options.loss}
-    return Plan(options.binary, options.setup, nodes, options.skew, old_binary, programs, settings, **lines)
+    return Plan(binary, options.setup, nodes, options.skew, old_binary, settings, **lines)
 
 
 def faults_of(options):
@@ -134,6 +129,14 @@ def exercise_library(testbed, faults, options):
 LOADS = {"protocol": exercise, "library": exercise_library}
 
 
+def fetch_programs(options):
+    if options.setup.endswith("postgres"):
+        provided("tools/postgres-programs.sh")
+    if options.load == "library":
+        javascript()
+        installed("chromium")
+
+
 def main():
     parser = argument_parser()
     options = parser.parse_args()
@@ -141,7 +144,10 @@ def main():
         plan, faults = plan_of(options), faults_of(options)
     except ValueError as error:
         parser.error(str(error))
-    enter_private_namespaces()
+    if not is_in_private_namespaces():
+        fetch_programs(options)
+        enter_private_namespaces(options.setup in FEDERATIONS)
+    print(f"Testing {plan.binary}.", flush=True)
     # An exit ends the nodes, which the default action of the signal would leave running.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended by a signal"))
     history = History()

@@ -13,22 +13,22 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
-from subprocess import SubprocessError
+from subprocess import SubprocessError, check_call
 
-import samples
-import summary
-from database import running_database
-from nodes import START_SECONDS, TlsNode, restart_in_turn, running_nodes
-from sampler import sample_database, sample_node
-from traffic.blobs import BlobVisits, OfflineBlobVisits
-from traffic.calls import CallVisits
-from traffic.neighbours import run_neighbours
-from traffic.peers import run_peers
-from traffic.reference import run_reference
-from traffic.tally import Tally
-from traffic.vaults import VaultVisits
-from traffic.visits import Resident, Traffic
-from until import until
+from tests.harness.database import running_database
+from tests.harness.tools import ROOT, provided
+from tests.harness.until import until
+from tests.soak import samples, summary
+from tests.soak.nodes import START_SECONDS, TlsNode, restart_in_turn, running_nodes
+from tests.soak.sampler import sample_database, sample_node
+from tests.soak.traffic.blobs import BlobVisits, OfflineBlobVisits
+from tests.soak.traffic.calls import CallVisits
+from tests.soak.traffic.neighbours import run_neighbours
+from tests.soak.traffic.peers import run_peers
+from tests.soak.traffic.reference import run_reference
+from tests.soak.traffic.tally import Tally
+from tests.soak.traffic.vaults import VaultVisits
+from tests.soak.traffic.visits import Resident, Traffic
 
 SAMPLES_FILE = "samples.jsonl"
 SAMPLE_SECONDS = 10
@@ -56,13 +56,12 @@ def setting(text: str) -> tuple[str, str]:
 def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     add = parser.add_argument
-    add("binary", type=Path)
+    add("--store", choices=("rocksdb", "postgres"), default="rocksdb")
     add("--seconds", type=positive, default=3600, help="duration of the load [3600]")
     # At a lower rate RocksDB's smallest cache is still filling after the warm-up, which looks like a leak.
     add("--rate", type=positive, default=3, help="multiplies the speed of all clients [3]")
     add("--out", type=Path, help="a new folder for samples, logs and data directories [a temporary one]")
     add("--set", type=setting, action="append", default=[], metavar="NAME=VALUE", help="a setting of all nodes")
-    add("--postgres-programs", type=Path, help="the folder of initdb; with it, the store is PostgreSQL")
     options = parser.parse_args()
     if options.out and options.out.exists():
         parser.error(f"{options.out} exists already; specify a new folder")
@@ -106,14 +105,16 @@ def wait_for_zero(node: TlsNode, gauge: str) -> None:
 
 
 def soak(options: argparse.Namespace, folder: Path) -> None:
-    programs, settings = options.postgres_programs, dict(options.set)
+    settings, original = dict(options.set), provided("tools/binary.sh")
+    print(f"Testing {original}.", flush=True)
+    check_call(["make", "--silent", "tests/interop/node_modules/.package-lock.json"], cwd=ROOT)
     with ExitStack() as running:
         # Restarts use a copy, because a build may replace the binary during the run.
-        binary = Path(shutil.copy(options.binary, folder / "waystation"))
+        binary = Path(shutil.copy(original, folder / "waystation"))
         running.callback(binary.unlink)
-        database = running.enter_context(running_database(programs)) if programs else None
+        database = running.enter_context(running_database()) if options.store == "postgres" else None
         if database:
-            settings |= {"RELAY_STORAGE_BACKEND": "postgres", "RELAY_POSTGRES_URL": database.url}
+            settings |= database.settings
         nodes = running.enter_context(running_nodes(binary, folder, settings))
         traffic = Traffic(nodes, options.rate, Tally(), threading.Event())
         with running_jobs(traffic, folder, options.seconds) as jobs:
@@ -122,7 +123,7 @@ def soak(options: argparse.Namespace, folder: Path) -> None:
                 for node in nodes:
                     sample.values |= sample_node(node)
                 if database:
-                    sample.values |= sample_database(programs, database.url)
+                    sample.values |= sample_database(database)
                 samples.append(folder / SAMPLES_FILE, sample)
                 if number % SAMPLES_PER_LINE == 0:
                     print(summary.progress(sample), flush=True)

@@ -1,0 +1,1 @@
+"""Large attachments between shells."""

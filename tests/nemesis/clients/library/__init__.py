@@ -1,0 +1,1 @@
+"""Clients of the JavaScript library, in Node and in Chromium."""

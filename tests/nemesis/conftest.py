@@ -1,0 +1,5 @@
+"""Lets a failed expectation show the titles that differ."""
+
+import pytest
+
+pytest.register_assert_rewrite("tests.nemesis.histories")

@@ -1,0 +1,1 @@
+"""A benchmark of the relay and NATS beyond their capacity."""

@@ -1,0 +1,1 @@
+"""Long and crowded loads, which find leaks and test the memory limit."""
