@@ -1,21 +1,21 @@
-"""Real API servers of Kubernetes on free ports of loopback. They have no controllers, so no pod ever starts."""
+"""A real API server of Kubernetes on free ports of loopback. It has no controllers, so no pod ever starts."""
 
 import json
 import secrets
 import ssl
-import subprocess
-import tempfile
-import threading
-from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing
 from http.client import HTTPSConnection
 from pathlib import Path
 
-from helm import NAMESPACE
-from ports import free_ports
-from process import Process
-from until import until
+from tests.chart.helm import NAMESPACE
+from tests.harness.certificates import Authority
+from tests.harness.ports import free_ports
+from tests.harness.process import Process
+from tests.harness.tools import provided
+from tests.harness.until import until
 
+KUBERNETES = ("kubernetes-server", "1.34.3")
+ETCD = ("etcd", "3.4.16")
 TIMEOUT_SECONDS = 120
 NAMESPACES = (NAMESPACE, "monitoring")
 CUSTOM_KINDS = {
@@ -41,11 +41,6 @@ KINDS = CUSTOM_KINDS | {
     "StatefulSet": ("apps/v1", "statefulsets"),
 }
 
-# Closing this ends all servers.
-RUNNING = ExitStack()
-_idle: list["ApiServer"] = []
-_lock = threading.Lock()
-
 
 class Refused(OSError):
     """The server has answered with an error."""
@@ -62,20 +57,16 @@ def path_of(item: dict) -> str:
 
 
 class ApiServer:
-    """A running kube-apiserver with its own etcd."""
+    """A kube-apiserver with its own etcd. Both end when `running` is closed."""
 
-    def __init__(self) -> None:
-        folder = Path(RUNNING.enter_context(tempfile.TemporaryDirectory(prefix="waystation-chart-api-")))
-        key, certificate, tokens = folder / "key.pem", folder / "cert.pem", folder / "tokens"
-        subprocess.run([
-            "openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-noenc",
-            "-subj", "/CN=chart", "-addext", "subjectAltName=IP:127.0.0.1", "-keyout", key, "-out", certificate,
-        ], check=True, capture_output=True)  # fmt: skip
-        self._trust, self._token = ssl.create_default_context(cafile=certificate), secrets.token_hex(16)
+    def __init__(self, folder: Path, authority: Authority, running: ExitStack) -> None:
+        certificate, key = authority.issue("api-server", "IP:127.0.0.1")
+        trusted, tokens = authority.certificate, folder / "tokens"
+        self._trust, self._token = ssl.create_default_context(cafile=trusted), secrets.token_hex(16)
         tokens.write_text(f"{self._token},admin,admin,system:masters\n")
         self._port, etcd_port, peer_port = free_ports(3)
         url, etcd_url = f"https://127.0.0.1:{self._port}", f"http://127.0.0.1:{etcd_port}"
-        self.helm_options = ["--kube-apiserver", url, "--kube-ca-file", certificate, "--kube-token", self._token]
+        self.helm_options = ["--kube-apiserver", url, "--kube-ca-file", trusted, "--kube-token", self._token]
         etcd = [
             "etcd", f"--data-dir={folder}/etcd", "--unsafe-no-fsync", f"--listen-client-urls={etcd_url}",
             f"--advertise-client-urls={etcd_url}", f"--listen-peer-urls=http://127.0.0.1:{peer_port}",
@@ -90,9 +81,10 @@ class ApiServer:
             "--disable-admission-plugins=ServiceAccount,StorageObjectInUseProtection",
         ]  # fmt: skip
         self._processes = []
-        for command in (etcd, server):
-            self._processes.append(process := Process(command[0], command, folder / f"{command[0]}.log"))
-            RUNNING.callback(process.kill)
+        for package, (name, *options) in ((ETCD, etcd), (KUBERNETES, server)):
+            process = Process(name, [provided("tools/conda.sh", *package) / name, *options], folder / f"{name}.log")
+            running.callback(process.kill)
+            self._processes.append(process)
         self._wait_for("/readyz")
         for namespace in NAMESPACES:
             self.call("POST", "/api/v1/namespaces", {"metadata": {"name": namespace}})
@@ -116,22 +108,14 @@ class ApiServer:
         lists = [self.call("GET", path(kind, namespace=namespace)) for namespace in NAMESPACES]
         return [item["metadata"]["name"] for found in lists for item in found["items"]]
 
-    def _wait_for(self, target: str) -> None:
-        until(f"the API server answers at {target}", lambda: self.call("GET", target) is not None, TIMEOUT_SECONDS)
-
-
-@contextmanager
-def empty_server() -> Iterator[ApiServer]:
-    """Lends a server to one check. Namespaces would not keep checks apart, because node ports are cluster-wide."""
-    with _lock:
-        server = _idle.pop() if _idle else ApiServer()
-    try:
-        yield server
-    finally:
+    def clear(self) -> None:
+        """Deletes all objects. Namespaces would not keep tests apart, because node ports are cluster-wide."""
         for namespace in NAMESPACES:
             for kind in KINDS:
-                server.call("DELETE", path(kind, namespace=namespace))
-        _idle.append(server)
+                self.call("DELETE", path(kind, namespace=namespace))
+
+    def _wait_for(self, target: str) -> None:
+        until(f"the API server answers at {target}", lambda: self.call("GET", target) is not None, TIMEOUT_SECONDS)
 
 
 def _definition(kind: str) -> dict:

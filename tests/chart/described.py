@@ -6,7 +6,7 @@ from typing import Any
 
 import yaml
 
-from paths import CHART
+from tests.chart.helm import CHART
 
 DESCRIPTION = "# -- "
 KEY = re.compile(r"^( *)([A-Za-z][A-Za-z0-9]*):")

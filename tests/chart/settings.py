@@ -3,7 +3,7 @@
 import re
 from typing import Any
 
-from paths import ROOT
+from tests.harness.tools import ROOT
 
 TABLE = re.compile(r"<!-- settings -->\n(.*?)<!-- /settings -->", re.DOTALL)
 ROW = re.compile(r"^\| `(RELAY_[A-Z0-9_]+)` \| (.*?) \| (.*?) \| .*? \| (.*?) \|$", re.MULTILINE)

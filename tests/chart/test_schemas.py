@@ -1,15 +1,15 @@
 """The rendered objects fit the schemas of Kubernetes, strictly, and a real API server accepts them."""
 
-from functools import cache, partial
-from pathlib import Path
+from functools import cache
+from itertools import cycle
 
+import pytest
 from kubernetes_validate import utils as kubernetes
 
-import helm
-from api import ApiServer, empty_server, path_of
-from check import Check
-from custom_resources import custom_resource_errors
-from paths import VALUE_SETS
+from tests.chart import helm
+from tests.chart.api import ApiServer, path_of
+from tests.chart.custom_resources import custom_resource_errors
+from tests.chart.helm import CHART, VALUE_SETS
 
 OLDEST, *BETWEEN, NEWEST = (f"1.{minor}" for minor in range(30, 38))
 
@@ -17,13 +17,19 @@ OLDEST, *BETWEEN, NEWEST = (f"1.{minor}" for minor in range(30, 38))
 kubernetes.schema_contents = cache(kubernetes.schema_contents)
 
 
-def fits(values: Path, versions: list[str]) -> None:
-    with empty_server() as server:
-        for program in helm.PROGRAMS:
-            for item in helm.rendered(program, values):
-                wrong = [error for version in versions for error in errors(item, version)]
-                assert not wrong, f"{program}, {item['kind']} {item['metadata']['name']}: {'; '.join(wrong)}"
-                check_accepted(server, item)
+def test_helm_lints_the_chart(program):
+    for values in VALUE_SETS.values():
+        helm.succeed(program, "lint", "--strict", CHART, "--values", values)
+
+
+@pytest.mark.parametrize(("values", "between"), list(zip(VALUE_SETS, cycle(BETWEEN))))
+def test_the_objects_fit_kubernetes(values, between, server):
+    """Every set of values meets the oldest and the newest version, and those between them take turns."""
+    for program in helm.PROGRAMS:
+        for item in helm.rendered(values, program):
+            wrong = [error for version in (OLDEST, between, NEWEST) for error in errors(item, version)]
+            assert not wrong, f"{program}, {item['kind']} {item['metadata']['name']}: {'; '.join(wrong)}"
+            check_accepted(server, item)
 
 
 def check_accepted(server: ApiServer, item: dict) -> None:
@@ -45,14 +51,3 @@ def errors(item: dict, version: str) -> list[str]:
     except kubernetes.ValidationError as wrong:
         return [f"Kubernetes {version}: {'.'.join(map(str, wrong.path))}: {wrong.message}"]
     return []
-
-
-def versions(index: int) -> list[str]:
-    """The oldest and the newest for every set of values, and one between them, so that all have their turn."""
-    return [OLDEST, BETWEEN[index % len(BETWEEN)], NEWEST]
-
-
-CHECKS = [
-    Check(f"{values.stem} fits Kubernetes {', '.join(versions(index))}", partial(fits, values, versions(index)))
-    for index, values in enumerate(VALUE_SETS)
-]

@@ -3,14 +3,11 @@
 import json
 import shutil
 import tempfile
-from functools import partial
 from pathlib import Path
 
-import helm
-from check import Check
-from paths import CHART
+from tests.chart import helm
+from tests.chart.helm import CHART, NAME
 
-NAME = "relay-waystation"
 DELETE = {"$patch": "delete"}
 
 
@@ -28,7 +25,7 @@ def pods(objects):
     return [by_kind["StatefulSet"]["spec"]["template"], by_kind["Job"]["spec"]["template"], by_kind["Pod"]]
 
 
-def fragments_are_merged(program):
+def test_fragments_are_merged(program):
     variable = {"name": "RELAY_LOG_FORMAT", "valueFrom": {"configMapKeyRef": {"name": "company", "key": "format"}}}
     mount, sidecar = {"name": "data", "mountPath": "/more"}, {"name": "agent", "image": "agent", "args": ["a"]}
     relay = {"name": "waystation", "env": [variable], "volumeMounts": [mount], "lifecycle": DELETE,
@@ -40,7 +37,7 @@ def fragments_are_merged(program):
              "statefulSet": {"spec": {"minReadySeconds": 0, "volumeClaimTemplates": [claim]}}}
     objects = as_subchart(program, {"merge": merge})
 
-    expected = helm.find(as_subchart(program, {}), "StatefulSet", NAME)["spec"] | {"minReadySeconds": 0}
+    expected = helm.find(as_subchart(program, {}), "StatefulSet")["spec"] | {"minReadySeconds": 0}
     expected["volumeClaimTemplates"][0] |= claim
     expected["template"]["metadata"]["annotations"] = {"mesh": "true"}
     pod = expected["template"]["spec"]
@@ -50,13 +47,13 @@ def fragments_are_merged(program):
     container["env"] = [variable if old["name"] == variable["name"] else old for old in container["env"]]
     container["volumeMounts"].append(mount)
     container["securityContext"]["readOnlyRootFilesystem"] = False
-    assert helm.find(objects, "StatefulSet", NAME)["spec"] == expected
+    assert helm.find(objects, "StatefulSet")["spec"] == expected
     for other in pods(objects)[1:]:
         assert other["metadata"]["annotations"]["mesh"] == "true"
         assert len(other["spec"]["containers"]) == 1 and other["spec"]["securityContext"] == pod["securityContext"]
 
 
-def global_values_are_followed(program):
+def test_global_values_are_followed(program):
     shared = {"imageRegistry": "mirror.example/all/", "imagePullSecrets": ["a", {"name": "b"}]}
     for repository in ("team/relay", "registry:5000/team/relay", "mirror.example/all/team/relay"):
         values = {"image": {"repository": repository, "tag": "v1"}, "imagePullSecrets": [{"name": "a"}]}
@@ -65,7 +62,7 @@ def global_values_are_followed(program):
             assert pod["spec"]["imagePullSecrets"] == [{"name": "a"}, {"name": "b"}]
 
 
-def the_role_follows_the_account(program):
+def test_the_role_follows_the_account(program):
     for account, name in [({}, "default"), ({"create": True}, NAME), ({"name": "ours"}, "ours")]:
         objects = as_subchart(program, {"serviceAccount": account})
         assert pods(objects)[0]["spec"]["serviceAccountName"] == name
@@ -76,28 +73,20 @@ def the_role_follows_the_account(program):
     assert not any(word in powerless for word in ('"Role"', '"Job"', "serviceAccountToken", "RELAY_KUBERNETES"))
 
 
-def openshift_assigns_the_ids(program):
+def test_openshift_assigns_the_ids(program):
     for pod in pods(as_subchart(program, {}, "--api-versions", "security.openshift.io/v1")):
         assert not {"runAsUser", "runAsGroup", "fsGroup"} & pod["spec"]["securityContext"].keys()
 
 
-def rendering_twice_gives_the_same(program):
+def test_rendering_twice_gives_the_same(program):
     values = {"admin": {"enabled": True}, "auth": {"enabled": True, "secondary": True}}
     assert as_subchart(program, values) == as_subchart(program, values)
 
 
-def the_test_may_leave_its_pod(program):
+def test_the_test_may_leave_its_pod(program):
     rule = {"ports": [{"port": 15012}]}
     objects = as_subchart(program, {"networkPolicy": {"enabled": True, "egress": [rule]}})
     policy, (node, _, test) = helm.find(objects, "NetworkPolicy", f"{NAME}-test")["spec"], pods(objects)
     assert policy["podSelector"]["matchLabels"].items() <= test["metadata"]["labels"].items()
     assert {"to": [{"podSelector": {"matchLabels": node["metadata"]["labels"]}}]} in policy["egress"]
     assert rule in policy["egress"]
-
-
-CHECKS = [
-    Check(f"{program}: {run.__name__.replace('_', ' ')}", partial(run, program))
-    for run in (fragments_are_merged, global_values_are_followed, the_role_follows_the_account,
-                openshift_assigns_the_ids, rendering_twice_gives_the_same, the_test_may_leave_its_pod)
-    for program in helm.PROGRAMS
-]

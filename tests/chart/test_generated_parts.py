@@ -2,24 +2,23 @@
 
 import json
 
-from check import Check
-from described import described_values, undescribed_values
-from generated import SCHEMA, schema
+from tests.chart.described import described_values, undescribed_values
+from tests.chart.update import SCHEMA, schema
 
 # For charts that have this one as a dependency.
 OF_PARENT_CHARTS = {("enabled",), ("global",)}
 
 
-def up_to_date() -> None:
-    assert SCHEMA.read_text(encoding="utf-8") == schema(), "the schema must be made anew; type: scripts/chart.sh update"
+def test_the_schema_is_up_to_date():
+    assert SCHEMA.read_text(encoding="utf-8") == schema(), "type: scripts/python.sh -m tests.chart.update"
 
 
-def all_described() -> None:
+def test_every_value_is_described():
     missing = undescribed_values()
     assert not missing, f"write a comment that begins with -- above {', '.join(missing)} in values.yaml"
 
 
-def schema_has_no_others() -> None:
+def test_the_schema_has_no_other_values():
     """The other way round, Helm itself refuses the defaults."""
     described = {value.path for value in described_values()}
 
@@ -33,10 +32,3 @@ def schema_has_no_others() -> None:
 
     found = unknown_names(json.loads(SCHEMA.read_text(encoding="utf-8")), ())
     assert not found, f"values.schema.json has what values.yaml has not: {', '.join(found)}"
-
-
-CHECKS = [
-    Check("the schema is up to date", up_to_date),
-    Check("every value is described", all_described),
-    Check("the schema has no values that there are not", schema_has_no_others),
-]

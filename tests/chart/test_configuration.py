@@ -5,12 +5,12 @@ import os
 import re
 import subprocess
 import tempfile
-from functools import cache, partial
 from pathlib import Path
 
-import helm
-from check import Check
-from paths import VALUE_SETS
+import pytest
+
+from tests.chart import helm
+from tests.chart.helm import VALUE_SETS
 
 REFERENCE = re.compile(r"\$\(([A-Z_]+)\)")
 # The fields of the first pod, as Kubernetes fills them in.
@@ -22,34 +22,32 @@ POD = {
 PATHS = ("/data", "/etc/")
 
 
-def accepted(values: Path) -> None:
-    objects = helm.rendered("helm 4", values)
+@pytest.fixture(scope="module")
+def issued(authority):
+    """The content of a Secret that cert-manager would make."""
+    certificate, key = authority.issue("relay", "DNS:relay")
+    return {"tls.crt": certificate.read_text(), "tls.key": key.read_text(), "ca.crt": authority.certificate.read_text()}
+
+
+@pytest.mark.parametrize("values", VALUE_SETS)
+def test_the_relay_accepts_the_configuration(values, binary, issued):
+    objects = helm.rendered(values)
     pods = [item["spec"]["template"]["spec"] for item in objects if item["kind"] == "StatefulSet"]
     assert pods, "there are no nodes"
     for pod in pods:
-        check_config(pod, objects)
+        check_config(binary, pod, objects, issued)
 
 
-def check_config(pod: dict, objects: list[dict]) -> None:
-    relay = relay_program()
+def check_config(relay: Path, pod: dict, objects: list[dict], issued: dict[str, str]) -> None:
     with tempfile.TemporaryDirectory() as root:
-        write_files(Path(root), pod, objects)
+        write_files(Path(root), pod, objects, issued)
         environment = variables(pod["containers"][0]["env"], objects)
         moved = {name: root + value if value.startswith(PATHS) else value for name, value in environment.items()}
-        done = subprocess.run([relay, "check-config"], env=moved, capture_output=True, text=True, timeout=60)
+        done = subprocess.run([relay, "check-config"], env=moved, check=False, capture_output=True, text=True, timeout=60)
     said = done.stdout + done.stderr
     assert done.returncode == 0, said
     unknown = [name for name in environment if name.startswith("RELAY_") and name in said]
     assert not unknown, f"the relay remarks on {unknown}: {said}"
-
-
-def relay_program() -> Path:
-    if named := os.environ.get("BINARY"):
-        return Path(named)
-    target = Path(os.environ.get("CARGO_TARGET_DIR", "target"))
-    built = [path for profile in ("debug", "release") if (path := target / profile / "waystation").is_file()]
-    assert built, "the relay is not built; type: make build"
-    return max(built, key=lambda path: path.stat().st_mtime)
 
 
 def variables(env: list[dict], objects: list[dict]) -> dict[str, str]:
@@ -78,7 +76,7 @@ def secret(objects: list[dict], name: str) -> dict[str, str]:
     return decoded | item.get("stringData", {})
 
 
-def write_files(root: Path, pod: dict, objects: list[dict]) -> None:
+def write_files(root: Path, pod: dict, objects: list[dict], issued: dict[str, str]) -> None:
     """The files of the volumes, below another root."""
     (root / "data").mkdir()
     volumes = {volume["name"]: volume for volume in pod["volumes"]}
@@ -94,34 +92,13 @@ def write_files(root: Path, pod: dict, objects: list[dict]) -> None:
                     write(folder / name, text)
                 continue
             for item in source["secret"]["items"]:
-                write(folder / item["path"], secret_file(objects, source["secret"]["name"], item["key"]))
+                content = issued if item["key"] in issued else secret(objects, source["secret"]["name"])
+                write(folder / item["path"], content[item["key"]])
         if "secret" in volume:
             for name, text in secret(objects, volume["secret"]["secretName"]).items():
                 write(folder / name, text)
 
 
-def secret_file(objects: list[dict], name: str, key: str) -> str:
-    # cert-manager would make it.
-    return certificate()[key] if key in ("tls.crt", "tls.key", "ca.crt") else secret(objects, name)[key]
-
-
-@cache
-def certificate() -> dict[str, str]:
-    """A certificate that trusts itself, and its key."""
-    with tempfile.TemporaryDirectory() as folder:
-        files = {"tls.crt": f"{folder}/tls.crt", "tls.key": f"{folder}/tls.key"}
-        command = ["openssl", "req", "-x509", "-newkey", "ed25519", "-noenc", "-subj", "/CN=relay"]
-        command += ["-keyout", files["tls.key"], "-out", files["tls.crt"]]
-        subprocess.run(command, check=True, capture_output=True, timeout=60)
-        made = {key: Path(path).read_text(encoding="utf-8") for key, path in files.items()}
-    return made | {"ca.crt": made["tls.crt"]}
-
-
 def write(path: Path, text: str) -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(text, encoding="utf-8")
-
-
-CHECKS = [
-    Check(f"the relay accepts the configuration of {values.stem}", partial(accepted, values)) for values in VALUE_SETS
-]

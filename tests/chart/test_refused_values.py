@@ -1,13 +1,12 @@
 """Values that cannot work are refused with a message that names the value and the cure."""
 
-from functools import partial
 
-import helm
-from check import Check
-from paths import CHART
+import pytest
+
+from tests.chart import helm
+from tests.chart.helm import CHART, POSTGRES
 
 FEDERATION = "federation.enabled=true,region=eu,federation.existingSecret=federation"
-POSTGRES = "postgres.existingSecret=db-app,settings.RELAY_MAX_STORAGE_BYTES=10GiB"
 TWO = f"{POSTGRES},postgres.databases.b.existingSecret=db-b"
 KEYS = "auth.enabled=true,auth.audience=chat,auth.jwks.keys[0].kty=EC"
 # Settings as `--set` takes them, and what the message must say.
@@ -95,21 +94,25 @@ REFUSED = {
     "settings.RELAY_AUTH_SECRET=a,settings.RELAY_WEB_PUSH_KEY=b": ["auth.existingSecret", "webPush.existingSecret"],
     "webPush.contact=you@relay.example,mailbox.enabled=false": ["write it like mailto:", "mailbox.enabled=true"],
 }
-# Mistakes are reported together, not one after the other.
-SEVERAL = "settings.RELAY_NODE_ID=a,settings.RELAY_DATA_DIR=/srv,httpRoute.enabled=true"
-SEVERAL_WORDS = ["RELAY_NODE_ID", "RELAY_DATA_DIR", "httpRoute.parentRefs"]
 
 
-def refused(values: str, words: list[str], option: str = "--set") -> None:
+def check_refused(values: str, words: list[str], option: str = "--set") -> None:
     for program in helm.PROGRAMS:
         message = helm.fail(program, "template", helm.RELEASE, CHART, option, values)
         missing = [word for word in words if word not in message]
         assert not missing, f"{program} does not say {missing}, but: {message}"
 
 
-CHECKS = [
-    *(Check(f"refused: {values}", partial(refused, values, words)) for values, words in REFUSED.items()),
-    Check("mistakes are reported together", partial(refused, SEVERAL, SEVERAL_WORDS)),
-    # YAML reads an unquoted 1.10 as 1.1, which is another image.
-    Check("refused: a tag that is a number", partial(refused, "image.tag=1.10", ["tag", "string"], "--set-json")),
-]
+@pytest.mark.parametrize("values", REFUSED)
+def test_values_are_refused(values):
+    check_refused(values, REFUSED[values])
+
+
+def test_mistakes_are_reported_together():
+    values = "settings.RELAY_NODE_ID=a,settings.RELAY_DATA_DIR=/srv,httpRoute.enabled=true"
+    check_refused(values, ["RELAY_NODE_ID", "RELAY_DATA_DIR", "httpRoute.parentRefs"])
+
+
+def test_a_tag_that_is_a_number_is_refused():
+    """YAML reads an unquoted 1.10 as 1.1, which is another image."""
+    check_refused("image.tag=1.10", ["tag", "string"], "--set-json")
