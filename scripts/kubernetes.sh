@@ -1,21 +1,18 @@
 #!/usr/bin/env bash
 # Type the commands of the chart's README on a real Kubernetes, under load, and check that nothing is lost.
 #
-# usage: [BINARY=FILE] [NODES=1] [BACKUP_MB=1000] kubernetes.sh [SCENARIO…]
+# usage: [BINARY=FILE] [NODES=1] [BACKUP_MB=1000] [SCENARIOS=NAMES] [RELEASE=VERSION] kubernetes.sh [PYTEST_OPTION…]
 #   BINARY     the binary to put into the image [default: the one that was built last]
 #   NODES      machines of the cluster
 #   BACKUP_MB  size of the backup that back_up_and_restore streams
-#   SCENARIO   one of ALL in tests/kubernetes/scenarios.py; those that this file defines need `install` first
-#              [default: all]
+#   SCENARIOS  tests without their `test_`; those of test_administration.py need `install` too [default: all]
+#   RELEASE    what sync_over_the_released_chart upgrades [default: each that tests/chart/released.py prints]
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-say() { printf 'kubernetes: %s\n' "$*" >&2; }
-
 cluster=scripts/kubernetes/cluster.sh
 image=registry.example/waystation
-cache=${WAYSTATION_CACHE:-${XDG_CACHE_HOME:-${HOME:?HOME is not set}/.cache}/waystation}
-BINARY=$(scripts/tools/binary.sh "${CARGO_TARGET_DIR:-$cache/target}")
+BINARY=$(scripts/tools/binary.sh)
 CLUSTER_DIR=$(mktemp -d)
 export BINARY CLUSTER_DIR
 
@@ -25,13 +22,9 @@ stop_engine=(scripts/tools/docker.sh stop)
 trap '$cluster down; "${stop_engine[@]}"; rm -rf "$CLUSTER_DIR"' EXIT
 $cluster possible
 DOCKER_HOST=$(scripts/tools/docker.sh start)
-PYTHONPATH=$PWD/tests/containers:$PWD/tests/harness:$(scripts/tools/python.sh tests/containers/requirements.txt)
-export DOCKER_HOST PYTHONPATH PYTHONDONTWRITEBYTECODE=1
+export DOCKER_HOST
 
-if [ $# = 0 ] || [[ $* =~ databases|move_in ]]; then
-    POSTGRES_PROGRAMS=$(scripts/tools/postgres-programs.sh)
-    export POSTGRES_PROGRAMS
-fi
+is_chosen() { [[ -z ${SCENARIOS:-} || $SCENARIOS =~ $1 ]]; }
 
 save_image() {
     BINARY=$1 BASE=${BASE:-waystation-base} scripts/image.sh >/dev/null
@@ -40,15 +33,20 @@ save_image() {
     docker rmi "$image:$2" >/dev/null
 }
 
-if [ $# = 0 ] || [[ $* == *released* ]]; then
-    released=$(RELEASE=0.3.0 scripts/with-release.sh --print)
-    save_image "$released" released
+# Nothing can be fetched inside the cluster's network, so Python's modules, PostgreSQL and the images come first.
+versions=$(scripts/python.sh -m tests.chart.released)
+! is_chosen 'databases|move_in' || scripts/tools/postgres-programs.sh >/dev/null
+if is_chosen released; then
+    for version in $versions; do
+        released=$(RELEASE=$version scripts/with-release.sh --print)
+        save_image "$released" "$version"
+    done
 fi
-say "testing $BINARY"
 save_image "$BINARY" v1
 "${stop_engine[@]}"
 
 # As in most clusters, DNS remembers its answers.
 DNS_CACHE_SECS=30 $cluster up || { tail -n 15 "$CLUSTER_DIR"/logs/* >&2 || true; exit 1; }
 for file in "$CLUSTER_DIR"/*.tar; do $cluster load "$file"; done
-$cluster run "$(python3 -c 'import sys; print(sys.executable)')" tests/kubernetes/main.py "$@"
+# With one event loop, clients that a scenario leaves connected go on answering their nodes.
+$cluster run scripts/python.sh -m pytest tests/kubernetes -rfEP -o asyncio_default_test_loop_scope=session "$@"

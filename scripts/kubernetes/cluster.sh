@@ -25,7 +25,9 @@ fail() { say "$*"; exit 1; }
 [ -n "${CLUSTER_DIR:-}" ] || fail "set CLUSTER_DIR to a scratch folder"
 self=$(realpath "$0")
 CLUSTER_DIR=$(realpath -m "$CLUSTER_DIR")
-tools=${WAYSTATION_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/waystation}/kubernetes-$KUBERNETES
+# shellcheck source=scripts/tools/paths.sh
+. "${self%/*}/../tools/paths.sh"
+tools=$cache/kubernetes-$KUBERNETES
 state=$CLUSTER_DIR/state logs=$CLUSTER_DIR/logs
 export CLUSTER_DIR NODES=${NODES:-1} KUBECONFIG=$state/kubeconfig KUBECACHEDIR=$state/cache
 export HELM_CACHE_HOME=$state/helm HELM_CONFIG_HOME=$state/helm HELM_DATA_HOME=$state/helm

@@ -2,15 +2,14 @@
 
 import asyncio
 import os
-import pathlib
 import shutil
 
-from engine import docker, run
-from http_status import is_ready
-from nodes import fixed
-from until import until
+from tests.containers.engine import docker, run, start
+from tests.containers.nodes import fixed
+from tests.harness import loopback
+from tests.harness.tools import ROOT
+from tests.harness.until import until
 
-ROOT = pathlib.Path(__file__).parents[2]
 PROJECT = "waystation-test"
 CONTAINERS = f"label=com.docker.compose.project={PROJECT}"
 NETWORK = f"{PROJECT}_default"
@@ -20,27 +19,33 @@ EU = {"eu-1": "127.0.0.1:8081", "eu-2": "127.0.0.1:8082", "eu-3": "127.0.0.1:808
 US = {"us-1": "127.0.0.1:8084", "us-2": "127.0.0.1:8085"}
 NODES = EU | US
 READY_SECONDS = 20
-# Compose as a program of its own, or else as the plugin of `docker`.
-COMMAND = ["docker-compose"] if shutil.which("docker-compose") else ["docker", "compose"]
 
 
 async def compose(*arguments, **variables):
-    """Runs Compose on the cluster, with further variables for its files."""
-    return await run(*COMMAND, "--project-name", PROJECT, "--file", ROOT / "docker-compose.cluster.yml", *arguments,
-                     env=os.environ | {"SUBNET": SUBNET} | variables)
+    """Runs Compose on the cluster, with further variables for its files. Clients go on meanwhile."""
+    program = ["docker-compose"] if shutil.which("docker-compose") else ["docker", "compose"]
+    command = [*program, "--project-name", PROJECT, "--file", ROOT / "docker-compose.cluster.yml", *arguments]
+    return await asyncio.to_thread(run, *command, env=os.environ | {"SUBNET": SUBNET} | variables)
 
 
-async def execute(node, *command):
+def execute(node, *command):
     """Runs a command in a node's container."""
     service = f"label=com.docker.compose.service={node}"
-    container = await docker("ps", "--quiet", "--filter", CONTAINERS, "--filter", service)
-    return await docker("exec", container.strip(), *command)
+    container = docker("ps", "--quiet", "--filter", CONTAINERS, "--filter", service)
+    return docker("exec", container.strip(), *command)
 
 
 async def ready(*names):
     """Waits until these nodes take clients."""
-    await asyncio.gather(*(until(lambda name=name: is_ready(NODES[name]), READY_SECONDS, f"{name} is ready")
-                           for name in names))
+    await asyncio.to_thread(until, f"{names} are ready", lambda: [loopback.get(NODES[name], "/ready") for name in names],
+                            READY_SECONDS)
+
+
+def start_beside(program, options, arguments):
+    """Starts a server on the cluster's network. It comes from Debian, because its image cannot be pulled everywhere."""
+    image = f"waystation-{program}"
+    run(ROOT / "scripts/image.sh", "--debian", image, program, "libc6", "libzstd1")
+    return start("--network", NETWORK, *options, image, program, *arguments)
 
 
 def clients_of(region):

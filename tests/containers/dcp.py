@@ -5,7 +5,7 @@ import base64
 import json
 import os
 import uuid
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from websockets.exceptions import ConnectionClosed
@@ -31,7 +31,7 @@ def _time(moment):
 
 
 def _frame(kind, **payload):
-    return json.dumps({"type": kind, "payload": payload, "timestamp": _time(datetime.now(timezone.utc))})
+    return json.dumps({"type": kind, "payload": payload, "timestamp": _time(datetime.now(UTC))})
 
 
 class Vault:
@@ -46,7 +46,7 @@ class Vault:
     async def register(self):
         """Opens a connection on which this vault is known, and returns it."""
         socket = await self.nodes.connect("/ws")
-        moment, nonce = _time(datetime.now(timezone.utc)), os.urandom(32)
+        moment, nonce = _time(datetime.now(UTC)), os.urandom(32)
         public_key = _base64(self.key.public_key().public_bytes_raw())
         await socket.send(_frame(
             "register", vault_id=self.id, public_key=public_key, signing_public_key=public_key, timestamp=moment,
@@ -74,7 +74,7 @@ class Vault:
             asked = frame["payload"]
             await socket.send(_frame(
                 "response", version="1", request_id=asked["request_id"], encrypted_payload=asked["encrypted_payload"],
-                timestamp=_time(datetime.now(timezone.utc))))
+                timestamp=_time(datetime.now(UTC))))
 
 
 class Agent:
@@ -90,7 +90,7 @@ class Agent:
         request_id, sent = f"req_{uuid.uuid4().hex}", _base64(os.urandom(64))
         request = _frame(
             "request", version="1", vault_id=vault_id, request_id=request_id, action_type="read",
-            encrypted_payload=sent, expires_at=_time(datetime.now(timezone.utc) + REQUEST_LIFETIME))
+            encrypted_payload=sent, expires_at=_time(datetime.now(UTC) + REQUEST_LIFETIME))
         while True:
             try:
                 self.socket = self.socket or await self.nodes.connect("/ws-client")

@@ -5,8 +5,8 @@ import os
 import time
 from collections import Counter
 
-from dcp import Agent, Vault
-from vauchi import Client, new_mailbox
+from tests.containers.dcp import Agent, Vault
+from tests.containers.vauchi import Client, new_mailbox
 
 PAIRS = 10
 # A vault may be asked, and a client may write, 60 times a minute by default.
@@ -21,7 +21,7 @@ class Load:
 
     async with Load(nodes) as load:
         ...
-    print(await load.result())
+    await load.check()
     """
 
     def __init__(self, nodes):
@@ -64,12 +64,12 @@ class Load:
         assert status == "Stored", f"a blob was answered by {status}"
         self.blobs[mailbox].append(blob)
 
-    async def result(self):
-        """Reads all mailboxes, and says what was answered and read; fails if a blob is missing."""
+    async def check(self):
+        """Reads all mailboxes, and prints what was answered and read; fails if a blob is missing."""
         missing = await asyncio.gather(
             *(Client(self.nodes, mailbox).read(blobs, READ_SECONDS) for mailbox, blobs in self.blobs.items()))
         stored, lost = sum(map(len, self.blobs.values())), sum(map(len, missing))
         assert not lost, f"{lost} of {stored} stored blobs were not delivered"
         refusals = Counter(code for agent in self.agents for code in agent.refusals)
-        return (f"{len(self.latencies)} requests answered, the slowest in {max(self.latencies):.1f} s, "
-                f"refused at first: {dict(refusals) or 'none'}; {stored} blobs read")
+        print(f"{len(self.latencies)} requests answered, the slowest in {max(self.latencies):.1f} s, "
+              f"refused at first: {dict(refusals) or 'none'}; {stored} blobs read")

@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import ssl
 
 from websockets.asyncio.client import connect
 from websockets.exceptions import WebSocketException
@@ -38,3 +39,15 @@ class Nodes:
 def fixed(*addresses):
     """Nodes that are always offered, whether they answer or not."""
     return Nodes(lambda: addresses)
+
+
+class OverTls:
+    """Connects to `host` under the name `localhost`, and trusts the authority in this file."""
+
+    def __init__(self, host, port, authority):
+        self.host, self.port = host, port
+        self.trusted = ssl.create_default_context(cafile=authority)
+
+    async def connect(self, path):
+        """Opens a WebSocket."""
+        return await connect(f"wss://localhost:{self.port}{path}", host=self.host, ssl=self.trusted, proxy=None)

@@ -2,9 +2,9 @@
 
 import os
 
-from nodes import fixed
-from shell import get, run
-from vauchi import Client, new_mailbox
+from tests.containers.nodes import fixed
+from tests.containers.vauchi import Client, new_mailbox
+from tests.kubernetes.shell import get, run
 
 NAME = "relay-waystation"
 IMAGE = {"repository": "registry.example/waystation", "tag": "v1"}
@@ -46,10 +46,9 @@ async def store_at_each_pod(namespace="default", size=64):
 
 
 async def read(written, address):
-    """Reads these blobs at an address, and returns their number."""
+    """Reads these blobs at an address."""
     for mailbox, blobs in written.items():
         client = Client(fixed(address), mailbox)
         missing = await client.read(blobs, READ_SECONDS)
         assert not missing, f"{len(missing)} of {len(blobs)} blobs were not delivered at {address}"
         await client.close()
-    return sum(map(len, written.values()))

@@ -3,11 +3,10 @@
 import asyncio
 import json
 import re
-from pathlib import Path
 
-from terminal import watched
+from tests.harness.terminal import watched
+from tests.harness.tools import ROOT
 
-ROOT = Path(__file__).parents[2]
 README = ROOT / "helm/waystation/README.md"
 COMMAND_SECONDS = 600
 

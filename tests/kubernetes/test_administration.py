@@ -5,14 +5,11 @@ import json
 
 from websockets.asyncio.client import connect
 
-import release
-from backups import back_up_and_restore
-from databases import add_and_retire_databases, move_in_and_drop_the_volumes
-from gitops import scale_down_without_room, sync_and_scale_down, sync_over_the_released_chart
-from load import Load
-from nodes import fixed
-from release import NAME, ROLLOUT, UPGRADE
-from shell import attempt, get, printed, refused, run
+from tests.containers.load import Load
+from tests.containers.nodes import fixed
+from tests.kubernetes import release
+from tests.kubernetes.release import NAME, ROLLOUT, UPGRADE
+from tests.kubernetes.shell import attempt, get, printed, refused, run
 
 
 async def set_value(name, value):
@@ -24,7 +21,7 @@ async def live_nodes(pod):
     return len(members.splitlines())
 
 
-async def install():
+async def test_install():
     """Three nodes are installed. None is ready alone, although DNS remembers that their name did not exist."""
     await attempt(f"getent hosts {NAME}-headless.default.svc.cluster.local.")
     await run(printed("Install", 1))
@@ -32,10 +29,9 @@ async def install():
     assert '"nodes":1,' not in logs, logs
     assert await live_nodes(f"{NAME}-0") == 3
     assert f"{NAME}-test" not in await run("kubectl get pods")
-    return "3 nodes"
 
 
-async def call_by_grpc():
+async def test_call_by_grpc():
     """A stock gRPC client gets the status of the cluster."""
     forward = await asyncio.create_subprocess_exec(*printed("Operators").split(), stdout=asyncio.subprocess.PIPE)
     try:
@@ -44,21 +40,20 @@ async def call_by_grpc():
     finally:
         forward.terminate()
         await forward.wait()
-    assert f"{NAME}-0" in status, status
-    return f"{len(json.loads(status))} fields"
+    assert f"{NAME}-0" in status and json.loads(status), status
 
 
-async def upgrade_under_load():
+async def test_upgrade_under_load():
     """All nodes restart, and no request and no blob is lost."""
     before = await release.pods()
     await set_value("podAnnotations", "{changed: once}")
     async with Load(fixed(await release.service())) as load:
         await run(printed("Upgrade"))
     assert not set(before) & set(await release.pods())
-    return await load.result()
+    await load.check()
 
 
-async def replace_the_secret_twice():
+async def test_replace_the_secret_twice():
     """No secret comes back, also if the operator leaves the old one in the Secret."""
     async def secrets():
         return (await get(f"secret {NAME}-cluster"))["data"]
@@ -74,26 +69,24 @@ async def replace_the_secret_twice():
     assert list(await secrets()) == ["cluster-secret"]
     used.append((await secrets())["cluster-secret"])
     assert len(set(used)) == 3, "a secret has come back"
-    return await load.result()
+    await load.check()
 
 
-async def scale_down_and_up():
+async def test_scale_down_and_up():
     """The third node is emptied and removed, and no new client is refused meanwhile. Then it comes back."""
     written, address = await release.store_at_each_pod(), await release.service()
-    removal, clients = asyncio.create_task(run(printed("Remove nodes"))), 0
+    removal = asyncio.create_task(run(printed("Remove nodes")))
     while not removal.done():
-        async with connect(f"ws://{address}/ws", proxy=None):
-            clients += 1
+        await (await connect(f"ws://{address}/ws", proxy=None)).close()
         await asyncio.wait([removal], timeout=0.2)
     await removal
-    blobs = await release.read(written, address)
+    await release.read(written, address)
     await set_value("replicaCount", 3)
     await run(printed("Upgrade"))
     assert await live_nodes(f"{NAME}-2") == 3
-    return f"{clients} new clients served, {blobs} blobs read"
 
 
-async def scale_by_hand():
+async def test_scale_by_hand():
     """`kubectl scale` evacuates too. Then Helm changes the number of nodes again as the README says."""
     written = await release.store_at_each_pod()
     await run(f"kubectl scale statefulset/{NAME} --replicas=2")
@@ -101,30 +94,28 @@ async def scale_by_hand():
     await release.read(written, await release.service())
     assert ".spec.replicas" in await refused(UPGRADE)
     await run(f"{UPGRADE} --force-conflicts; {ROLLOUT}")
-    return f"{await live_nodes(f'{NAME}-0')} nodes"
+    assert await live_nodes(f"{NAME}-0")
 
 
-async def failing_tests():
+async def test_failing_tests():
     """`helm test` fails if one node is not ready, and the log of its pod names that node."""
     await run(f"kubectl exec {NAME}-1 -- waystation admin drain --stay")
     await refused("helm test relay")
     log = await run(f"kubectl logs {NAME}-test")
     assert f"{NAME}-1." in log, log
     await run(f"kubectl exec {NAME}-1 -- waystation admin undrain; helm test relay")
-    return log.strip()
 
 
-async def missing_image():
+async def test_missing_image():
     """`helm test` fails for an image that cannot be pulled, and the log of its pod says so."""
     await run("helm install other helm/waystation --set persistence.enabled=false")
     await refused("helm test other --timeout 20s")
     reason = await refused("kubectl logs other-waystation-test")
     assert "pull" in reason, reason
     await run("helm uninstall other --wait --cascade foreground; kubectl delete pod other-waystation-test")
-    return reason.strip()
 
 
-async def install_again():
+async def test_install_again():
     """A new release with fewer nodes than there are claims is refused. With all, it has all blobs."""
     written = await release.store_at_each_pod()
     await run("helm uninstall relay --wait --cascade foreground")
@@ -132,37 +123,28 @@ async def install_again():
     message = await refused("helm install relay helm/waystation --values values.yaml --set replicaCount=1")
     assert f"data-{NAME}-1, data-{NAME}-2; set it to 3" in message, message
     await run(printed("Install", 1))
-    blobs = await release.read(written, await release.service())
+    await release.read(written, await release.service())
     await run("helm uninstall relay --wait --cascade foreground")
-    return f"{blobs} blobs read"
 
 
 async def regions_deliver():
     """Stores blobs at each pod of one region, and reads them at each pod of the other."""
-    blobs = 0
     for region, other in (("eu", "us"), ("us", "eu")):
         await run(f"helm test relay --namespace {region}")
         for address in await release.pods(other):
-            blobs += await release.read(await release.store_at_each_pod(region), address)
-    return f"{blobs} blobs read in the other region"
+            await release.read(await release.store_at_each_pod(region), address)
 
 
-async def two_regions():
+async def test_two_regions():
     """Two regions of two nodes meet by a shared secret."""
     await set_value("replicaCount", 2)
     await run(printed("Several regions"))
-    return await regions_deliver()
+    await regions_deliver()
 
 
-async def regions_with_certificates():
+async def test_regions_with_certificates():
     """The regions change to certificates. Blobs from before are delivered, and every pair of pods is linked."""
     written = await release.store_at_each_pod("eu")
     await run(printed("Certificates for regions"))
-    earlier = await release.read(written, await release.service("us"))
-    return f"{earlier} earlier blobs, and {await regions_deliver()}"
-
-
-ALL = (install, call_by_grpc, upgrade_under_load, replace_the_secret_twice, scale_down_and_up, scale_by_hand,
-       failing_tests, missing_image, install_again, two_regions, regions_with_certificates,
-       add_and_retire_databases, sync_and_scale_down, scale_down_without_room, sync_over_the_released_chart,
-       back_up_and_restore, move_in_and_drop_the_volumes)
+    await release.read(written, await release.service("us"))
+    await regions_deliver()

@@ -1,15 +1,14 @@
 """The scenarios with databases. They run beside the control plane, in the cluster's own network."""
 
-import os
 from contextlib import ExitStack
 from pathlib import Path
 
-import release
-from database import Database, running_database
-from load import Load
-from nodes import fixed
-from release import ROLLOUT, UPGRADE
-from shell import get, printed, refused, run
+from tests.containers.load import Load
+from tests.containers.nodes import fixed
+from tests.harness.database import Database, running_database
+from tests.kubernetes import release
+from tests.kubernetes.release import ROLLOUT, UPGRADE
+from tests.kubernetes.shell import get, printed, refused, run
 
 CONTROL_PLANE = "10.200.0.1"
 VALUES = """
@@ -37,12 +36,11 @@ async def retire(database: Database, selector: str, postgres: str) -> None:
     database.stop()
 
 
-async def add_and_retire_databases() -> str:
+async def test_add_and_retire_databases():
     """Under load, two databases are added without a restart, and two are retired. The one that is left has all blobs."""
     await release.remove()
     with ExitStack() as running:
-        programs = Path(os.environ["POSTGRES_PROGRAMS"])
-        first, second, third = (running.enter_context(running_database(programs, CONTROL_PLANE)) for _ in range(3))
+        first, second, third = (running.enter_context(running_database(CONTROL_PLANE)) for _ in range(3))
         for secret, database in {"db-app": first, "db-b-app": second, "db-c-app": third}.items():
             await run(f"kubectl create secret generic {secret} --from-literal=uri={database.url}")
         write_values("postgres: {existingSecret: db-app}")
@@ -59,23 +57,22 @@ async def add_and_retire_databases() -> str:
 
         assert len(await pod_ids()) == 2
         await run("helm test relay")
-        summary = f"{await release.read(written, address)} blobs of six pods read; {await load.result()}"
+        await release.read(written, address)
+        await load.check()
         await release.remove()
-    return summary
 
 
-async def move_in_and_drop_the_volumes() -> str:
+async def test_move_in_and_drop_the_volumes():
     """The README's block deletes no volume before the nodes have moved in, and all of them afterwards."""
     await release.remove()
     write_values("")
     await run(f"{UPGRADE} --install && {ROLLOUT}")
     written = await release.store_at_each_pod()
     await refused(printed("Drop the volumes"))
-    with running_database(Path(os.environ["POSTGRES_PROGRAMS"]), CONTROL_PLANE) as database:
+    with running_database(CONTROL_PLANE) as database:
         await run(f"kubectl create secret generic db --from-literal=uri={database.url}")
         write_values("postgres: {existingSecret: db}\n")
         await run(printed("Move into PostgreSQL") + printed("Drop the volumes"))
         assert not (await get("pvc"))["items"]
-        blobs = await release.read(written, await release.service())
+        await release.read(written, await release.service())
         await release.remove()
-    return f"{blobs} blobs read"

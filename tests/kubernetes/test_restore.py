@@ -7,9 +7,9 @@ import os
 import re
 from pathlib import Path
 
-import release
-from release import IMAGE, ROLLOUT, UPGRADE
-from shell import printed, run
+from tests.kubernetes import release
+from tests.kubernetes.release import IMAGE, ROLLOUT, UPGRADE
+from tests.kubernetes.shell import printed, run
 
 FILE_MB = 20
 FILES = max(1, int(os.environ.get("BACKUP_MB", "1000")) // FILE_MB)
@@ -32,7 +32,7 @@ async def with_peaks(script):
     return peaks
 
 
-async def back_up_and_restore():
+async def test_back_up_and_restore():
     """The new release delivers every file, under a user id such as OpenShift assigns."""
     await release.remove()
     Path("values.yaml").write_text(VALUES)
@@ -51,4 +51,4 @@ async def back_up_and_restore():
     url = f"--url ws://{await release.service()}"
     for user in range(FILES):
         await run(f'mkdir in && "$BINARY" receive {url} --key {user}.key --output in && cmp file in/*/file && rm -r in')
-    return f"{Path('node-0.tar').stat().st_size // 10**6} MB; memory in MiB: before {before}, out {out}, back {back}"
+    print(f"{Path('node-0.tar').stat().st_size // 10**6} MB; memory in MiB: before {before}, out {out}, back {back}")

@@ -1,0 +1,1 @@
+"""The images and the Compose cluster, on a real Docker Engine."""
