@@ -2,24 +2,32 @@
 
 import itertools
 import os
+import platform
 import subprocess
 import sys
 import tempfile
-import time
-from collections.abc import Callable
+from pathlib import Path
+
+from tests.harness.tools import ROOT
+from tests.harness.until import until
 
 START_TIMEOUT_SECS = 60
 STOP_TIMEOUT_SECS = 30
 COMMAND_TIMEOUT_SECS = 120
+SETTINGS = "/etc/waystation/waystation.toml"
 
 
-def until(holds: Callable[[], bool], what: str, timeout: float = 30) -> None:
-    """Waits until something holds."""
-    end = time.monotonic() + timeout
-    while not holds():
-        if time.monotonic() > end:
-            raise AssertionError(f"not within {timeout} s: {what}")
-        time.sleep(0.1)
+def clean_debian(*further: str) -> Path:
+    """The folder of a Debian of this machine's release, so with the same libraries. It is fetched once."""
+    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "waystation")
+    root = cache / "-".join(["debian", platform.freedesktop_os_release()["VERSION_CODENAME"], *further])
+    if not root.is_dir():
+        new = Path(tempfile.mkdtemp(prefix="debian.", dir=cache))
+        packages = ["systemd", "systemd-sysv", "libstdc++6", *further]
+        subprocess.run([ROOT / "scripts/tools/debian.sh", new, *packages], check=True)
+        new.chmod(0o755)
+        new.rename(root)
+    return root
 
 
 class Machine:
@@ -27,7 +35,7 @@ class Machine:
 
     _numbers = itertools.count(1)
 
-    def __init__(self, root: str, shared: list[str]) -> None:
+    def __init__(self, root: Path, shared: list[Path]) -> None:
         command = ["systemd-nspawn", f"--directory={root}", "--volatile=overlay", "--boot", "--private-network"]
         command += [f"--machine=waystation-{os.getpid()}-{next(self._numbers)}", "--console=pipe", "--register=no"]
         command += [f"--bind-ro={folder}" for folder in shared]
@@ -38,17 +46,17 @@ class Machine:
                 command, stdin=subprocess.DEVNULL, stdout=console, stderr=console, start_new_session=True
             )
             try:
-                until(self._has_booted, "the machine has booted", START_TIMEOUT_SECS)
-            except AssertionError as late:
+                until("the machine has booted", self._has_booted, START_TIMEOUT_SECS)
+            except (AssertionError, TimeoutError) as late:
                 self.stop()
                 console.seek(0)
                 raise AssertionError(console.read()) from late
 
-    def run(self, *command: str, stdin: str = "") -> str:
+    def run(self, *command: str | Path, stdin: str = "") -> str:
         """Runs a command on the machine, which must succeed, and returns what it prints."""
         done = self._attempt(*command, stdin=stdin)
         if done.returncode != 0:
-            raise AssertionError(f"{' '.join(command)}: exit code {done.returncode}\n{done.stdout}{done.stderr}")
+            raise AssertionError(f"{' '.join(map(str, command))}: exit code {done.returncode}\n{done.stdout}{done.stderr}")
         return done.stdout
 
     def succeeds(self, *command: str) -> bool:
@@ -57,9 +65,14 @@ class Machine:
     def await_relay(self) -> None:
         """Waits until the relay takes clients."""
         try:
-            until(lambda: self.succeeds("waystation", "health", "--ready"), "the relay is ready")
-        except AssertionError as late:
+            until("the relay is ready", lambda: self.succeeds("waystation", "health", "--ready"))
+        except TimeoutError as late:
             raise AssertionError(self.run("journalctl", "--unit=waystation")) from late
+
+    def configure(self, settings: str) -> None:
+        """Restarts the service with these settings."""
+        self.write(SETTINGS, settings)
+        self.run("systemctl", "restart", "waystation")
 
     def write(self, path: str, text: str) -> None:
         self.run("install", "-D", "--mode=0600", "/dev/stdin", path, stdin=text)
@@ -93,10 +106,12 @@ class Machine:
         assert self._container.poll() is None, "the container has ended"
         return self._attempt("systemctl", "is-system-running").stdout == "running\n"
 
-    def _attempt(self, *command: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
+    def _attempt(self, *command: str | Path, stdin: str = "") -> subprocess.CompletedProcess[str]:
         enter = ["nsenter", f"--target={self._init()}", "--all", "--root", "--wd", "env", "--ignore-environment"]
         enter += ["PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"]
-        return subprocess.run([*enter, *command], input=stdin, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_SECS)
+        return subprocess.run(
+            [*enter, *command], input=stdin, check=False, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_SECS
+        )
 
     def _init(self) -> str:
         """The process id of the machine's systemd, as it is known outside; 0, which no command can enter, before the start."""

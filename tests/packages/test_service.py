@@ -1,100 +1,119 @@
 """The package on a clean machine: what is installed serves, confined as its unit says, and survives upgrades."""
 
-import os
 import re
-import unittest
+import subprocess
 
-from artefacts import DEBIAN, PACKAGE, next_version
-from documentation import example
-from machine import Machine, until
+import pytest
 
-SETTINGS = "/etc/waystation/waystation.toml"
+from tests.harness.until import until
+from tests.packages.documentation import example
+from tests.packages.machine import SETTINGS, Machine
+
 CREDENTIALS = "/run/credentials/waystation.service"
 CAP_NET_BIND_SERVICE = 10
 
 
-class Service(unittest.TestCase):
-    def setUp(self) -> None:
-        self.machine = Machine(DEBIAN, [os.path.dirname(PACKAGE), os.path.dirname(next_version())])
-        self.addCleanup(self.machine.stop)
-        self.machine.run("dpkg", "--install", PACKAGE)
-        self.machine.await_relay()
+@pytest.fixture
+def machine(boot, package):
+    machine = boot()
+    machine.run("dpkg", "--install", package)
+    machine.await_relay()
+    return machine
 
-    def configure(self, settings: str) -> None:
-        self.machine.write(SETTINGS, settings)
-        self.machine.run("systemctl", "restart", "waystation")
 
-    def property(self, name: str) -> str:
-        return self.machine.run("systemctl", "show", "--value", f"--property={name}", "waystation").strip()
+@pytest.fixture
+def next_version(package):
+    """The same package with a later version."""
+    folder, later = package.with_name("next"), package.with_name("next.deb")
+    subprocess.run(["dpkg-deb", "--raw-extract", package, folder], check=True)
+    subprocess.run(["sed", "--in-place", "s/^Version: .*/&+next/", folder / "DEBIAN/control"], check=True)
+    subprocess.run(["dpkg-deb", "--build", "-Znone", folder, later], check=True)
+    return later
 
-    def node_id(self) -> str:
-        return re.search(r"^node +(\S+)", self.machine.run("waystation", "admin", "status"), re.MULTILINE)[1]
 
-    def test_a_fresh_installation_serves(self) -> None:
-        self.assertIn("in service", self.machine.run("waystation", "admin", "status"))
-        self.assertIn("a vault on node 1 answered", self.machine.run("waystation", "demo", "--once"))
-        self.assertEqual(self.machine.run("waystation", "check-config", "--config", SETTINGS), "OK\n")
-        self.assertEqual(self.machine.run("systemd-analyze", "verify", "waystation.service"), "")
+def unit(machine: Machine, name: str) -> str:
+    """A property of the service, as systemd shows it."""
+    return machine.run("systemctl", "show", "--value", f"--property={name}", "waystation").strip()
 
-    def test_the_sandbox_leaves_the_metrics_of_the_process(self) -> None:
-        self.assertIn("\nprocess_start_time_seconds ", self.machine.get("http://127.0.0.1:8080/metrics"))
 
-    def test_ports_below_1024_are_opened_with_one_capability(self) -> None:
-        self.configure('listen_addr = "0.0.0.0:80"\nturn_tcp_port = 443\n')
-        until(lambda: self.machine.succeeds("waystation", "health", "--ready", "http://127.0.0.1:80"), "it is ready")
-        self.machine.run("bash", "-c", ": </dev/tcp/127.0.0.1/443")
-        status = self.machine.run("cat", f"/proc/{self.property('MainPID')}/status")
-        self.assertIn(f"CapEff:\t{1 << CAP_NET_BIND_SERVICE:016x}\n", status)
-        self.assertNotIn("Uid:\t0\t", status)
+def node_id(machine: Machine) -> str:
+    return re.search(r"^node +(\S+)", machine.run("waystation", "admin", "status"), re.MULTILINE)[1]
 
-    def test_secrets_are_handed_over(self) -> None:
-        self.machine.write("/etc/credstore/waystation.cluster-secret", "as long as it has to be")
-        self.configure(
-            f'cluster_secret_file = "{CREDENTIALS}/cluster-secret"\n'
-            'grpc_addr = "0.0.0.0:7400"\ngossip_addr = "0.0.0.0:7401"\nadvertise_host = "127.0.0.1"\n'
-        )
-        self.machine.await_relay()
-        self.assertIn("(sealed)", self.machine.run("waystation", "admin", "status"))
 
-    def test_limits_are_reloaded_as_the_manual_says(self) -> None:
-        self.machine.run("bash", "-c", example("Debian package", "sh", -1))
-        self.machine.await_relay()
-        self.machine.run("tee", SETTINGS, stdin="rate_limit = 5\n")
-        self.assertIn("RELAY_RATE_LIMIT", self.machine.run("waystation", "admin", "reload"))
+def test_a_fresh_installation_serves(machine):
+    assert "in service" in machine.run("waystation", "admin", "status")
+    assert "a vault on node 1 answered" in machine.run("waystation", "demo", "--once")
+    assert machine.run("waystation", "check-config", "--config", SETTINGS) == "OK\n"
+    assert machine.run("systemd-analyze", "verify", "waystation.service") == ""
 
-    def test_the_settings_file_may_be_missing(self) -> None:
-        self.machine.run("rm", SETTINGS)
-        self.machine.run("systemctl", "restart", "waystation")
-        self.machine.await_relay()
 
-    def test_a_wrong_configuration_is_not_tried_again(self) -> None:
-        self.configure('listen_addr = "nowhere"\n')
-        until(lambda: self.property("ActiveState") == "failed", "the service gives up")
-        self.assertEqual((self.property("ExecMainStatus"), self.property("NRestarts")), ("64", "0"))
+def test_the_sandbox_leaves_the_metrics_of_the_process(machine):
+    assert "\nprocess_start_time_seconds " in machine.get("http://127.0.0.1:8080/metrics")
 
-    def test_a_killed_relay_is_back_and_one_that_left_is_not(self) -> None:
-        self.machine.run("systemctl", "kill", "--signal=KILL", "waystation")
-        until(lambda: self.property("NRestarts") == "1", "the service is started again")
-        self.machine.await_relay()
-        self.machine.run("waystation", "admin", "drain")
-        until(lambda: self.property("ActiveState") == "inactive", "the node has left")
 
-    def test_an_upgrade_drains_and_keeps_settings_and_data(self) -> None:
-        settings = 'region = "here"\n'
-        self.configure(settings)
-        self.machine.await_relay()
-        node, process = self.node_id(), self.property("MainPID")
-        self.machine.run("dpkg", "--install", next_version())
-        self.machine.await_relay()
-        self.assertNotEqual(self.property("MainPID"), process)
-        self.assertIn("leaving service", self.machine.run("journalctl", f"_PID={process}"))
-        self.assertEqual(self.machine.run("cat", SETTINGS), settings)
-        self.assertEqual(self.node_id(), node)
+def test_ports_below_1024_are_opened_with_one_capability(machine):
+    machine.configure('listen_addr = "0.0.0.0:80"\nturn_tcp_port = 443\n')
+    until("it is ready", lambda: machine.succeeds("waystation", "health", "--ready", "http://127.0.0.1:80"))
+    machine.run("bash", "-c", ": </dev/tcp/127.0.0.1/443")
+    status = machine.run("cat", f"/proc/{unit(machine, 'MainPID')}/status")
+    assert f"CapEff:\t{1 << CAP_NET_BIND_SERVICE:016x}\n" in status
+    assert "Uid:\t0\t" not in status
 
-    def test_removal_keeps_data_and_a_purge_deletes_it(self) -> None:
-        process = self.property("MainPID")
-        self.machine.run("dpkg", "--remove", "waystation")
-        self.assertFalse(self.machine.succeeds("test", "-d", f"/proc/{process}"))
-        self.machine.run("test", "-d", "/var/lib/waystation/data")
-        self.machine.run("dpkg", "--purge", "waystation")
-        self.assertEqual(self.machine.run("find", "/var/lib", "/etc", "-name", "*waystation*"), "")
+
+def test_secrets_are_handed_over(machine):
+    machine.write("/etc/credstore/waystation.cluster-secret", "as long as it has to be")
+    machine.configure(
+        f'cluster_secret_file = "{CREDENTIALS}/cluster-secret"\n'
+        'grpc_addr = "0.0.0.0:7400"\ngossip_addr = "0.0.0.0:7401"\nadvertise_host = "127.0.0.1"\n'
+    )
+    machine.await_relay()
+    assert "(sealed)" in machine.run("waystation", "admin", "status")
+
+
+def test_limits_are_reloaded_as_the_manual_says(machine):
+    machine.run("bash", "-c", example("Debian package", "sh", -1))
+    machine.await_relay()
+    machine.run("tee", SETTINGS, stdin="rate_limit = 5\n")
+    assert "RELAY_RATE_LIMIT" in machine.run("waystation", "admin", "reload")
+
+
+def test_the_settings_file_may_be_missing(machine):
+    machine.run("rm", SETTINGS)
+    machine.run("systemctl", "restart", "waystation")
+    machine.await_relay()
+
+
+def test_a_wrong_configuration_is_not_tried_again(machine):
+    machine.configure('listen_addr = "nowhere"\n')
+    until("the service gives up", lambda: unit(machine, "ActiveState") == "failed")
+    assert (unit(machine, "ExecMainStatus"), unit(machine, "NRestarts")) == ("64", "0")
+
+
+def test_a_killed_relay_is_back_and_one_that_left_is_not(machine):
+    machine.run("systemctl", "kill", "--signal=KILL", "waystation")
+    until("the service is started again", lambda: unit(machine, "NRestarts") == "1")
+    machine.await_relay()
+    machine.run("waystation", "admin", "drain")
+    until("the node has left", lambda: unit(machine, "ActiveState") == "inactive")
+
+
+def test_an_upgrade_drains_and_keeps_settings_and_data(machine, next_version):
+    settings = 'region = "here"\n'
+    machine.configure(settings)
+    machine.await_relay()
+    node, process = node_id(machine), unit(machine, "MainPID")
+    machine.run("dpkg", "--install", next_version)
+    machine.await_relay()
+    assert unit(machine, "MainPID") != process
+    assert "leaving service" in machine.run("journalctl", f"_PID={process}")
+    assert machine.run("cat", SETTINGS) == settings
+    assert node_id(machine) == node
+
+
+def test_removal_keeps_data_and_a_purge_deletes_it(machine):
+    process = unit(machine, "MainPID")
+    machine.run("dpkg", "--remove", "waystation")
+    assert not machine.succeeds("test", "-d", f"/proc/{process}")
+    machine.run("test", "-d", "/var/lib/waystation/data")
+    machine.run("dpkg", "--purge", "waystation")
+    assert machine.run("find", "/var/lib", "/etc", "-name", "*waystation*") == ""

@@ -71,13 +71,12 @@ clean_up() {
     rm -rf "$work"
 }
 
-cache=${WAYSTATION_CACHE:-${XDG_CACHE_HOME:-${HOME:?HOME is not set}/.cache}/waystation}
-BINARY=$(scripts/tools/binary.sh "${CARGO_TARGET_DIR:-$cache/target}")
+BINARY=$(scripts/tools/binary.sh)
 version=$(scripts/version.sh)
 own=$(dpkg --print-architecture)
 other=arm64
 [ "$own" != arm64 ] || other=amd64
-PATH=$(scripts/tools/helm.sh "$cache"):$PATH
+PATH=$(scripts/tools/helm.sh):$PATH
 
 # An engine that was there before stays.
 stop_engine=(scripts/tools/docker.sh stop)
