@@ -11,10 +11,9 @@ from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from certificates import make_certificate
-from node import Node
-from process import Process
-from until import until
+from tests.harness.certificates import Authority
+from tests.harness.node import Node
+from tests.harness.process import Process
 
 DEVICES = Path(__file__).with_name("devices.mjs")
 # The public key of RFC 8037, appendix A.2. The node only has to fetch it: the users' tokens are signed with the secret.
@@ -40,10 +39,10 @@ class _StandIn(BaseHTTPRequestHandler):
 
 
 @contextmanager
-def _running_stand_in(folder: Path) -> Iterator[str]:
+def _running_stand_in(authority: Authority) -> Iterator[str]:
     """Yields its URL."""
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    tls.load_cert_chain(*make_certificate(folder, "stand-in", "IP:127.0.0.1"))
+    tls.load_cert_chain(*authority.issue("stand-in", "IP:127.0.0.1"))
     with ThreadingHTTPServer(("127.0.0.1", 0), _StandIn) as server:
         server.socket = tls.wrap_socket(server.socket, server_side=True)
         threading.Thread(target=server.serve_forever, daemon=True).start()
@@ -56,7 +55,7 @@ def _running_stand_in(folder: Path) -> Iterator[str]:
 class Application:
     """The node is a cluster of its own, because the loads of the regions have no tokens."""
 
-    def __init__(self, binary: Path, folder: Path, stand_in: str) -> None:
+    def __init__(self, binary: Path, folder: Path, authority: Authority, stand_in: str) -> None:
         self.node = Node("application-1", "application", folder)
         self._binary = binary
         self._folder = folder
@@ -65,7 +64,7 @@ class Application:
             "RELAY_AUTH_SECRET": secrets.token_hex(32),
             "RELAY_AUTH_JWKS": f"{stand_in}/keys",
             "RELAY_AUTH_AUDIENCE": "boards",
-            "RELAY_OUTBOUND_CA_FILE": str(folder / "ca.pem"),
+            "RELAY_OUTBOUND_CA_FILE": str(authority.certificate),
             "RELAY_WEB_PUSH_CONTACT": "mailto:you@relay.example",
             "RELAY_WEB_PUSH_KEY": secrets.token_urlsafe(32),
             "RELAY_WEB_PUSH_ALLOWED_NETWORKS": "127.0.0.1",
@@ -74,7 +73,7 @@ class Application:
 
     def visit(self) -> None:
         """Causes one push, and one refusal of a client without a token."""
-        sign = [self._binary, "token", "--subject", "alice"]
+        sign = [str(self._binary), "token", "--subject", "alice"]
         token = subprocess.run(sign, env=self.settings, check=True, capture_output=True, text=True).stdout.strip()
         command = ["node", DEVICES, self.node.url, token, self._endpoint]
         with Process("devices", command, self._folder / "devices.log") as devices:
@@ -82,16 +81,10 @@ class Application:
 
 
 @contextmanager
-def running_application(binary: Path, folder: Path) -> Iterator[Application]:
-    """Runs the node until the `with` block ends. `folder` has the authority of the regions."""
-    with _running_stand_in(folder) as stand_in:
-        application = Application(binary, folder, stand_in)
+def running_application(binary: Path, folder: Path, authority: Authority) -> Iterator[Application]:
+    """Runs the node until the `with` block ends."""
+    with _running_stand_in(authority) as stand_in:
+        application = Application(binary, folder, authority, stand_in)
         with application.node.start(binary, application.settings) as process:
-
-            def is_ready() -> bool:
-                process.check_runs()
-                application.node.check_ready()
-                return True
-
-            until("the node of the application is ready", is_ready)
+            application.node.wait_until_ready(process)
             yield application

@@ -3,9 +3,9 @@
 from contextlib import ExitStack
 from pathlib import Path
 
-from node import TURN_SECRET, Node
-from process import Process
-from regions import Regions
+from tests.harness.node import TURN_SECRET, Node
+from tests.harness.process import Process
+from tests.harness.regions import Regions
 
 SECONDS = "4"
 TIMEOUT_SECONDS = 60
@@ -37,7 +37,7 @@ def run_peers(folder: Path, regions: Regions) -> None:
 
 def run_calls(turnutils: Path, folder: Path, nodes: list[Node]) -> None:
     """Has coturn's clients call one another through the TURN server of each node."""
-    client = [turnutils / "turnutils_uclient", "-y", "-u", "caller", "-W", TURN_SECRET, "-m", "2", "-n", "50"]
+    client: list[str | Path] = [turnutils / "turnutils_uclient", "-y", "-u", "caller", "-W", TURN_SECRET, "-m", "2", "-n", "50"]
     _run(folder, [[*client, "-p", str(node.turn_port), "127.0.0.1"] for node in nodes])
 
 

@@ -9,14 +9,16 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-import loopback
-from node import Node
-from ports import free_ports
-from process import Process
-from until import until
+from tests.harness import loopback
+from tests.harness.node import Node
+from tests.harness.ports import free_ports
+from tests.harness.process import Process
+from tests.harness.tools import ROOT, provided
+from tests.harness.until import until
 
 Series = dict[str, Any]
 
+RULES = ROOT / "helm/waystation/alerts.yaml"
 # Any other code, such as 503 while the server starts, is no fault of the query.
 REFUSED_QUERY = (400, 422)
 
@@ -52,6 +54,10 @@ class Prometheus:
         """All alert rules, with their state."""
         return [rule for group in self._ask("rules", "groups", type="alert") for rule in group["rules"]]
 
+    def raised(self) -> set[str]:
+        """The alerts that fire, and those that would if the cluster stayed as it is."""
+        return {rule["name"] for rule in self.alert_rules() if rule["alerts"]}
+
     def _ask(self, path: str, member: str, **parameters: object) -> list[dict[str, Any]]:
         """The member of that name in the answer's data."""
         try:
@@ -65,13 +71,14 @@ class Prometheus:
 
 
 @contextmanager
-def running_prometheus(binary: Path, folder: Path, rules: Path, nodes: list[Node]) -> Iterator[Prometheus]:
+def running_prometheus(folder: Path, nodes: list[Node]) -> Iterator[Prometheus]:
     """Runs a server that has scraped all nodes, with its files in `folder`, until the `with` block ends."""
     address = f"127.0.0.1:{free_ports(1)[0]}"
     config = folder / "prometheus.json"
     # Prometheus reads YAML, and JSON is YAML.
-    config.write_text(json.dumps(_config(rules, nodes)))
+    config.write_text(json.dumps(_config(nodes)))
     files = [f"--config.file={config}", f"--storage.tsdb.path={folder / 'prometheus'}"]
+    binary = provided("tools/prometheus.sh") / "prometheus"
     command: list[str | Path] = [binary, *files, f"--web.listen-address={address}"]
     server = Prometheus(address)
     with Process("prometheus", command, folder / "prometheus.log") as process:
@@ -84,10 +91,10 @@ def running_prometheus(binary: Path, folder: Path, rules: Path, nodes: list[Node
         yield server
 
 
-def _config(rules: Path, nodes: list[Node]) -> dict[str, Any]:
+def _config(nodes: list[Node]) -> dict[str, Any]:
     return {
         "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
-        "rule_files": [str(rules)],
+        "rule_files": [str(RULES)],
         "scrape_configs": [{"job_name": "waystation", "static_configs": [_target(node) for node in nodes]}],
     }
 

@@ -5,7 +5,7 @@ import secrets
 import socket
 from contextlib import ExitStack
 
-from node import Node
+from tests.harness.node import Node
 
 NOISE = secrets.token_bytes(64)
 

@@ -5,8 +5,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
-from metrics import Metric
-from report import CheckError
+from tests.boards.metrics import Metric
 
 
 def update_tables(docs: Path, rules: list[dict[str, Any]], metrics: list[Metric], write: bool) -> None:
@@ -20,16 +19,16 @@ def _update(page: Path, name: str, rows: Iterable[str], write: bool) -> None:
     new = _replace(old, name, rows)
     if write:
         page.write_text(new)
-    elif new != old:
-        raise CheckError(f"the table of {page.name} is out of date; type: scripts/boards.sh --write")
+    else:
+        command = "scripts/python.sh -m pytest tests/boards --write-tables"
+        assert new == old, f"the table of {page.name} is out of date; type: {command}"
 
 
 def _replace(text: str, name: str, rows: Iterable[str]) -> str:
     begin, end = f"<!-- {name} -->\n", f"<!-- /{name} -->"
     table = begin + "\n".join(rows) + "\n" + end
     new, count = re.subn(re.escape(begin) + ".*?" + re.escape(end), lambda _: table, text, flags=re.DOTALL)
-    if count != 1:
-        raise CheckError(f"the page has no place for the table of {name}")
+    assert count == 1, f"the page has no place for the table of {name}"
     return new
 
 

@@ -8,10 +8,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from process import Process
-from until import until
+from tests.harness.process import Process
+from tests.harness.tools import installed
+from tests.harness.until import until
 
-PROGRAM = "firefox-esr"
 TIMEOUT_SECONDS = 120
 STOP_WORKERS = """async () => {
     const manager = Cc["@mozilla.org/serviceworkers/manager;1"].getService(Ci.nsIServiceWorkerManager);
@@ -73,7 +73,7 @@ def running_firefox(folder: Path, push_url: str) -> Iterator[Firefox]:
     """A Firefox with a new profile, whose push service is at `push_url`."""
     profile = folder / "firefox"
     profile.mkdir()
-    command: list[str | Path] = [PROGRAM, "--headless", "--marionette", "--remote-allow-system-access"]
+    command: list[str | Path] = [installed("firefox-esr"), "--headless", "--marionette", "--remote-allow-system-access"]
     environment = {"PATH": os.environ["PATH"], "HOME": str(profile)}
     with socket.socket() as dead_proxy:
         dead_proxy.bind(("127.0.0.1", 0))

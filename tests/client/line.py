@@ -6,7 +6,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 
-from node import Node
+from tests.harness.node import Node
 
 BYTES_PER_SECOND = 1_250_000
 ONE_WAY_SECONDS = 0.025

@@ -3,10 +3,10 @@
 import json
 from typing import Any
 
-from process import Process
-from scene import Scene
-from until import until
-from website import ROOT
+from tests.client.scene import Scene
+from tests.harness.process import Process
+from tests.harness.tools import ROOT
+from tests.harness.until import until
 
 PROGRAM = ROOT / "clients/js/test/support/autopush.js"
 

@@ -1,37 +1,25 @@
-"""The nodes, the browser and the folder of one check."""
+"""The nodes, the browser and the folder of one test."""
 
 import secrets
 import subprocess
-import tempfile
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from pathlib import Path
-from typing import NamedTuple
 
 from playwright.sync_api import BrowserContext, Page
 
-from browser import TIMEOUT_MS, tab
-from node import Node
-from process import Process
-from until import until
-from website import LIBRARY_PAGE, ROOT, serving
-
-# Of each log, after a failure.
-LOG_LINES = 15
-
-
-class Options(NamedTuple):
-    binary: Path
-    postgres: Path
-    idle_seconds: int
-    megabytes: int
+from tests.client.website import LIBRARY_PAGE, serving
+from tests.console.browser import TIMEOUT_MS, tab
+from tests.harness.node import Node
+from tests.harness.process import Process
+from tests.harness.tools import ROOT
+from tests.harness.until import until
 
 
 class Scene:
     """All that it starts ends with `running`. Nodes have their default limits, and `settings`."""
 
-    def __init__(self, options: Options, folder: Path, running: ExitStack) -> None:
-        self.options, self.folder, self.running = options, folder, running
+    def __init__(self, binary: Path, folder: Path, running: ExitStack) -> None:
+        self.binary, self.folder, self.running = binary, folder, running
         self.settings = {"RELAY_CLUSTER_SECRET": secrets.token_hex(32), "RELAY_SERVICES": "mailbox"}
         self.processes: dict[Node, Process] = {}
         self.uncaught: list[Exception] = []
@@ -43,7 +31,7 @@ class Scene:
         self.settings["RELAY_AUTH_SECRET"] = secrets.token_hex(32)
 
     def token(self, subject: str, ttl: str = "1h") -> str:
-        command = [str(self.options.binary), "token", "--subject", subject, "--ttl", ttl]
+        command = [str(self.binary), "token", "--subject", subject, "--ttl", ttl]
         return subprocess.check_output(command, env=self.settings, text=True).strip()
 
     def start_nodes(self, count: int) -> list[Node]:
@@ -58,17 +46,11 @@ class Scene:
         """Starts a node, also one that was killed, and waits until it is ready."""
         others = [other for other in self.processes if other is not node and other.region == node.region]
         seeds = ",".join(other.addresses["GOSSIP"] for other in others)
-        process = node.start(self.options.binary, self.settings | {"RELAY_CLUSTER_SEEDS": seeds} | (settings or {}))
+        process = node.start(self.binary, self.settings | {"RELAY_CLUSTER_SEEDS": seeds} | (settings or {}))
         self.processes[node] = process
         # This signal also ends a frozen node.
         self.running.callback(process.kill)
-
-        def is_ready() -> bool:
-            process.check_runs()
-            node.check_ready()
-            return True
-
-        until(f"{node.name} is ready", is_ready)
+        node.wait_until_ready(process)
 
     def node_at(self, url: str) -> Node:
         return next(node for node in self.processes if node.url == url)
@@ -84,16 +66,3 @@ class Scene:
         page.on("pageerror", lambda error: self.uncaught.append(error))
         page.goto(self._site + LIBRARY_PAGE)
         return page
-
-
-@contextmanager
-def new_scene(options: Options) -> Iterator[Scene]:
-    with tempfile.TemporaryDirectory(prefix="waystation-client-") as folder, ExitStack() as running:
-        scene = Scene(options, Path(folder), running)
-        try:
-            yield scene
-        except Exception:
-            for log in sorted(scene.folder.glob("*.log")):
-                print(f"--- {log.stem}", *log.read_text(errors="replace").splitlines()[-LOG_LINES:], sep="\n")
-            raise
-        assert not scene.uncaught, f"a page has uncaught errors: {scene.uncaught}"

@@ -5,8 +5,8 @@ from typing import Any
 
 from playwright.sync_api import Page
 
-from node import Node
-from until import until
+from tests.harness.node import Node
+from tests.harness.until import until
 
 TIMEOUT_SECONDS = 60
 

@@ -8,7 +8,8 @@ from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
+from tests.harness.tools import ROOT
+
 SOURCES = ROOT / "tests/client"
 ROLLDOWN = SOURCES / "node_modules/.bin/rolldown"
 # This page below `ROOT` has the built library in the global `library`.

@@ -5,12 +5,12 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-import loopback
-from node import Node
-from ports import free_ports
-from process import Process
-from regions import HIGH_LIMITS
-from until import until
+from tests.harness import loopback
+from tests.harness.node import Node
+from tests.harness.ports import free_ports
+from tests.harness.process import Process
+from tests.harness.regions import HIGH_LIMITS
+from tests.harness.until import until
 
 MARKUP = "<img src=x onerror=alert(1)><b>bold</b>"
 # Free text that one cluster tells another. Ids and regions have a few characters only.

@@ -1,4 +1,6 @@
-"""Measures what an open console costs its node, and the console's own memory: `scripts/console.sh cost`.
+"""Measures what an open console costs its node, and the console's own memory.
+
+usage: scripts/python.sh -m tests.console.cost [--nodes N] [--seconds N]
 
 Three tabs ask as the page does, each with the details of the console's node open. The exit code is 1 if the node needs
 1% of a core more than without them, or if the console's memory grows once its history is full.
@@ -14,9 +16,10 @@ import threading
 import time
 from pathlib import Path
 
-import loopback
-from cluster import Cluster, running_cluster
-from until import until
+from tests.console.cluster import Cluster, running_cluster
+from tests.harness import loopback
+from tests.harness.tools import provided
+from tests.harness.until import until
 
 TABS = 3
 DETAILS_SECONDS = 5
@@ -30,7 +33,6 @@ MAX_GROWTH_KIB = 1024
 
 def main() -> int:
     parser = argparse.ArgumentParser()
-    parser.add_argument("binary", type=Path, help="the waystation to run")
     parser.add_argument("--nodes", type=int, default=3, help="the size of the cluster")
     parser.add_argument("--seconds", type=int, default=2 * HISTORY_SECONDS, help="how long the console is open")
     arguments = parser.parse_args()
@@ -38,7 +40,7 @@ def main() -> int:
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     with (
         tempfile.TemporaryDirectory(prefix="waystation-console-") as folder,
-        running_cluster(arguments.binary.resolve(), Path(folder), arguments.nodes) as cluster,
+        running_cluster(provided("tools/binary.sh"), Path(folder), arguments.nodes) as cluster,
     ):
         return 0 if _measure(cluster, arguments.seconds) else 1
 

@@ -2,15 +2,17 @@
 
 import argparse
 import re
+import subprocess
 import tempfile
 from pathlib import Path
 
 from playwright.sync_api import expect
 
-from browser import tab
-from process import Process
-from sick_cluster import running_sick_cluster
-from until import until
+from tests.console.browser import tab
+from tests.console.sick_cluster import running_sick_cluster
+from tests.harness.process import Process
+from tests.harness.tools import ROOT, provided
+from tests.harness.until import until
 
 # The plots begin with a minute, and are full when they show more.
 FULL = re.compile(r"^(6[5-9]|[78]\d) s ago")
@@ -19,14 +21,16 @@ FULL_TIMEOUT_MS = 120_000
 
 def main() -> None:
     parser = argparse.ArgumentParser()
-    parser.add_argument("binary", type=Path, help="the waystation to run")
-    parser.add_argument("postgres", type=Path, help="the folder of PostgreSQL's programs")
     parser.add_argument("picture", type=Path, help="the PNG of the demo; the other one gets -problems in its name")
     arguments = parser.parse_args()
+    binary = provided("tools/binary.sh")
+    # The page takes this font where it is installed, so that the picture is the same on every machine.
+    if subprocess.call([ROOT / "deploy/debian/require.sh", "fonts-inter"]) != 0:
+        print("the font Inter is missing, so the picture has another")
     second = arguments.picture.with_stem(f"{arguments.picture.stem}-problems")
     with tempfile.TemporaryDirectory(prefix="waystation-console-") as folder:
-        _demo(arguments.binary, Path(folder), arguments.picture)
-        _sick_cluster(arguments.binary.resolve(), Path(folder), arguments.postgres, second)
+        _demo(binary, Path(folder), arguments.picture)
+        _sick_cluster(binary, Path(folder), second)
     for picture in (arguments.picture, second):
         print(f"wrote {picture}, {picture.stat().st_size // 1024} KiB")
 
@@ -43,9 +47,9 @@ def _demo(binary: Path, folder: Path, picture: Path) -> None:
         page.screenshot(path=picture, full_page=True)
 
 
-def _sick_cluster(binary: Path, folder: Path, postgres: Path, picture: Path) -> None:
+def _sick_cluster(binary: Path, folder: Path, picture: Path) -> None:
     with (
-        running_sick_cluster(binary, folder, postgres) as cluster,
+        running_sick_cluster(binary, folder) as cluster,
         tab(viewport={"width": 1200, "height": 720}, color_scheme="light") as page,
     ):
         cluster.start(cluster.nodes[3])

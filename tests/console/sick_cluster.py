@@ -1,14 +1,13 @@
 """A cluster with the chart's pod names and without libp2p and TURN, and ways to make it sick."""
 
-import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from cluster import Cluster
-from database import TIMEOUT_SECONDS, Database, running_database
-from node import Node
-from ports import free_ports
+from tests.console.cluster import Cluster
+from tests.harness.database import Database, running_database
+from tests.harness.node import Node
+from tests.harness.ports import free_ports
 
 # More than any disk has.
 RESERVE = str(1 << 50)
@@ -17,13 +16,12 @@ RESERVE = str(1 << 50)
 class SickCluster(Cluster):
     """Three nodes share a database, each under a role of its own. A fourth keeps its blobs on its disk."""
 
-    def __init__(self, binary: Path, folder: Path, running: ExitStack, programs: Path, database: Database) -> None:
+    def __init__(self, binary: Path, folder: Path, running: ExitStack, database: Database) -> None:
         super().__init__(binary, folder, 0, running)
         self.nodes = [Node(f"relay-waystation-{number}", "eu", folder) for number in range(4)]
         self.database = database
-        self._psql = programs / "psql"
-        self._sql("CREATE ROLE node0 LOGIN SUPERUSER; CREATE ROLE node1 LOGIN SUPERUSER")
-        self._sql("CREATE ROLE node2 LOGIN SUPERUSER")
+        self.database.execute("CREATE ROLE node0 LOGIN SUPERUSER; CREATE ROLE node1 LOGIN SUPERUSER")
+        self.database.execute("CREATE ROLE node2 LOGIN SUPERUSER")
         self._tls_port, self._closed_port = free_ports(2)
 
     def settings(self, node: Node) -> dict[str, str]:
@@ -42,19 +40,15 @@ class SickCluster(Cluster):
     def shut_out(self, node: Node) -> None:
         """Has the database refuse this node alone."""
         role = f"node{self.nodes.index(node)}"
-        self._sql(f"ALTER ROLE {role} NOLOGIN")
-        self._sql(f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = '{role}'")
-
-    def _sql(self, statements: str) -> None:
-        command = [self._psql, "--no-psqlrc", f"--command={statements}", self.database.url]
-        subprocess.run(command, check=True, capture_output=True, timeout=TIMEOUT_SECONDS)
+        self.database.execute(f"ALTER ROLE {role} NOLOGIN")
+        self.database.execute(f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = '{role}'")
 
 
 @contextmanager
-def running_sick_cluster(binary: Path, folder: Path, programs: Path) -> Iterator[SickCluster]:
+def running_sick_cluster(binary: Path, folder: Path) -> Iterator[SickCluster]:
     """Runs the database and its three nodes, still in good health, until the `with` block ends."""
-    with running_database(programs) as database, ExitStack() as running:
-        cluster = SickCluster(binary, folder, running, programs, database)
+    with running_database() as database, ExitStack() as running:
+        cluster = SickCluster(binary, folder, running, database)
         for node in cluster.nodes[:3]:
             cluster.start(node)
         yield cluster

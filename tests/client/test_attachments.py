@@ -2,7 +2,6 @@
 
 import hashlib
 import os
-import shutil
 import statistics
 import threading
 import time
@@ -13,10 +12,10 @@ from typing import Any
 
 from playwright.sync_api import Page, sync_playwright
 
-from database import running_database
-from line import slow_line
-from scene import Scene
-from website import LIBRARY_PAGE, ROOT, serving
+from tests.client.line import slow_line
+from tests.client.scene import Scene
+from tests.client.website import LIBRARY_PAGE, serving
+from tests.harness.tools import ROOT, installed
 
 MB = 1_000_000
 # A smaller file shows only that the benchmark works, and its figures are not judged.
@@ -25,18 +24,17 @@ MAX_GROWTH_MB = 250
 MAX_DELAY_MS = 1000
 
 
-def on_rocksdb_a_page_streams_an_attachment_to_its_disk_and_messages_pass_it(scene: Scene) -> None:
-    _measure(scene, "RocksDB")
+def test_on_rocksdb_a_page_streams_an_attachment_to_its_disk_and_messages_pass_it(scene, pytestconfig):
+    _measure(scene, "RocksDB", pytestconfig.getoption("megabytes"))
 
 
-def on_postgres_a_page_streams_an_attachment_to_its_disk_and_messages_pass_it(scene: Scene) -> None:
-    database = scene.running.enter_context(running_database(scene.options.postgres))
-    scene.settings |= {"RELAY_STORAGE_BACKEND": "postgres", "RELAY_POSTGRES_URL": database.url}
-    _measure(scene, "PostgreSQL")
+def test_on_postgres_a_page_streams_an_attachment_to_its_disk_and_messages_pass_it(database, scene, pytestconfig):
+    scene.settings |= database.settings
+    _measure(scene, "PostgreSQL", pytestconfig.getoption("megabytes"))
 
 
-def _measure(scene: Scene, store: str) -> None:
-    megabytes, original, digest = scene.options.megabytes, scene.folder / "original", hashlib.sha256()
+def _measure(scene: Scene, store: str, megabytes: int) -> None:
+    original, digest = scene.folder / "original", hashlib.sha256()
     with original.open("wb") as file:
         for _ in range(megabytes):
             digest.update(piece := os.urandom(MB))
@@ -76,7 +74,7 @@ def _open_page(scene: Scene, picked: Path) -> Page:
     """The browser gets a profile, because a private window keeps its files in memory."""
     chromium = scene.running.enter_context(sync_playwright()).chromium
     profile = chromium.launch_persistent_context(
-        scene.folder / "profile", executable_path=shutil.which("chromium"), args=["--disable-gpu", "--no-proxy-server"]
+        scene.folder / "profile", executable_path=installed("chromium"), args=["--disable-gpu", "--no-proxy-server"]
     )
     page = scene.running.enter_context(profile).new_page()
     page.on("pageerror", lambda error: scene.uncaught.append(error))

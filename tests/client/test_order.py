@@ -1,15 +1,14 @@
 """The order of one sender's messages across the death of the node that took the first of them."""
 
-from database import running_database
-from node import Node
-from scene import Scene
-from user import User
+from tests.client.scene import Scene
+from tests.client.user import User
+from tests.harness.node import Node
 
 EARLIER = ("one", "two", "three")
 LATER = ("four", "five", "six")
 
 
-def later_messages_pass_those_on_a_dead_nodes_disk_and_sequence_sorts_them(scene: Scene) -> None:
+def test_later_messages_pass_those_on_a_dead_nodes_disk_and_sequence_sorts_them(scene):
     bob, dead = _send_across_a_death(scene)
     bob.has_received(*LATER)
 
@@ -19,9 +18,8 @@ def later_messages_pass_those_on_a_dead_nodes_disk_and_sequence_sorts_them(scene
     assert tuple(message["text"] for message in messages) == EARLIER + LATER, messages
 
 
-def with_postgres_the_order_outlives_a_node(scene: Scene) -> None:
-    database = scene.running.enter_context(running_database(scene.options.postgres))
-    scene.settings |= {"RELAY_STORAGE_BACKEND": "postgres", "RELAY_POSTGRES_URL": database.url}
+def test_with_postgres_the_order_outlives_a_node(database, scene):
+    scene.settings |= database.settings
     bob, _ = _send_across_a_death(scene)
     bob.has_received(*EARLIER, *LATER)
 

@@ -4,9 +4,8 @@ import os
 import signal
 import time
 
-from scene import Scene
-from until import until
-from user import User
+from tests.client.user import User
+from tests.harness.until import until
 
 NOTICE_SECONDS = 45
 # A client that says nothing after its handshake. It leaves the code with which it is closed in `closedWith`.
@@ -20,8 +19,9 @@ SILENT_CLIENT = """(url) => {
 }"""
 
 
-def a_page_keeps_its_connection_through_idle_timeouts(scene: Scene) -> None:
-    scene.settings["RELAY_IDLE_TIMEOUT_MS"] = str(scene.options.idle_seconds * 1000)
+def test_a_page_keeps_its_connection_through_idle_timeouts(scene, pytestconfig):
+    idle_seconds = pytestconfig.getoption("idle_seconds")
+    scene.settings["RELAY_IDLE_TIMEOUT_MS"] = str(idle_seconds * 1000)
     [node] = scene.start_nodes(1)
     page = scene.open_tab()
     alice = User(page, "alice", [node])
@@ -30,7 +30,7 @@ def a_page_keeps_its_connection_through_idle_timeouts(scene: Scene) -> None:
     # The silent clients are the clock, and show that the timeout is in effect.
     for _ in range(2):
         page.evaluate(SILENT_CLIENT, node.url)
-        seconds = 2 * scene.options.idle_seconds + 30
+        seconds = 2 * idle_seconds + 30
         code = until("the node closes a silent client", lambda: page.evaluate("closedWith"), seconds)
         assert code == 1000, f"the silent client was closed with {code}"
 
@@ -40,7 +40,7 @@ def a_page_keeps_its_connection_through_idle_timeouts(scene: Scene) -> None:
     assert opened == 4, f"four clients opened {opened:g} sessions: {alice.read('states')}"
 
 
-def a_page_notices_a_frozen_node_and_moves_to_another(scene: Scene) -> None:
+def test_a_page_notices_a_frozen_node_and_moves_to_another(scene):
     nodes = scene.start_nodes(2)
     page = scene.open_tab()
     alice = User(page, "alice", nodes)
@@ -52,7 +52,7 @@ def a_page_notices_a_frozen_node_and_moves_to_another(scene: Scene) -> None:
     os.kill(scene.processes[frozen].pid, signal.SIGSTOP)
     began = time.monotonic()
     alice.reaches(NOTICE_SECONDS, status="connected", url=other.url)
-    print(f"    the page was at another node {time.monotonic() - began:.1f} s after its own froze")
+    print(f"the page was at another node {time.monotonic() - began:.1f} s after its own froze")
 
     User(page, "bob", [other]).send("alice", "welcome")
     alice.has_received("welcome")

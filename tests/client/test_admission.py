@@ -1,7 +1,6 @@
 """Tokens in Chromium, where they travel in the URL, and where requests to a node cross origins."""
 
-from scene import Scene
-from user import User
+from tests.client.user import User
 
 RELAYED_CANDIDATE = """async (user) => {
     const call = new RTCPeerConnection({ ...(await user.client.turnCredentials()), iceTransportPolicy: "relay" });
@@ -12,7 +11,7 @@ RELAYED_CANDIDATE = """async (user) => {
 }"""
 
 
-def a_page_renews_its_token_is_told_of_refusals_and_gets_turn_credentials(scene: Scene) -> None:
+def test_a_page_renews_its_token_is_told_of_refusals_and_gets_turn_credentials(scene):
     scene.require_tokens()
     scene.settings["RELAY_SERVICES"] = "mailbox,turn"
     [node] = scene.start_nodes(1)
@@ -30,4 +29,4 @@ def a_page_renews_its_token_is_told_of_refusals_and_gets_turn_credentials(scene:
 
     assert renewing.evaluate(RELAYED_CANDIDATE) == "relay", "the TURN server has not accepted the credentials"
     refusal = expiring.read("client.turnCredentials().catch((error) => error.reason)")
-    assert refusal == "token_expired", refusal
+    assert refusal == "token_expired"

@@ -2,17 +2,16 @@
 
 from playwright.sync_api import JSHandle
 
-from scene import Scene
-from until import until
-from user import TIMEOUT_SECONDS
-from website import bundle
+from tests.client.user import TIMEOUT_SECONDS
+from tests.client.website import bundle
+from tests.harness.until import until
 
 COMMITS = 10
 # Alice has added Bob and Carol with one commit each.
 FIRST_EPOCH = 2
 
 
-def an_mls_member_who_was_away_for_ten_commits_loses_no_line(scene: Scene) -> None:
+def test_an_mls_member_who_was_away_for_ten_commits_loses_no_line(scene):
     node, carols_node = scene.start_nodes(2)
     script = bundle("mls.js", scene.folder)
     page = scene.open_tab()
@@ -46,7 +45,7 @@ def an_mls_member_who_was_away_for_ten_commits_loses_no_line(scene: Scene) -> No
     group.evaluate("(group) => group.releaseCarol()")
     _reaches(group, "epochs()", [FIRST_EPOCH + COMMITS] * 3)
     heard = group.evaluate("(group) => group.heard[2]")
-    assert heard == said, heard
+    assert heard == said
 
 
 def _reaches(group: JSHandle, expression: str, wanted: object) -> None:

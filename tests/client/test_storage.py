@@ -1,9 +1,8 @@
 """The library's store in Chromium's IndexedDB."""
 
-from node import Node
-from scene import Scene
-from until import until
-from user import User
+from tests.client.user import User
+from tests.harness.node import Node
+from tests.harness.until import until
 
 # More than ten, so that keys which sort as text would show.
 TEXTS = tuple(f"message {number}" for number in range(12))
@@ -16,7 +15,7 @@ HELD_VISIT = """(urls) => {
 }"""
 
 
-def the_outbox_outlives_a_reload(scene: Scene) -> None:
+def test_the_outbox_outlives_a_reload(scene):
     node = Node("late", "eu", scene.folder)
     page = scene.open_tab()
     User(page, "alice", [node], is_persistent=True).put_into_outbox("bob", *TEXTS)
@@ -32,7 +31,7 @@ def the_outbox_outlives_a_reload(scene: Scene) -> None:
     assert alice.read("restored") == 0, "messages that the relay had stored were still in the outbox"
 
 
-def an_open_tab_sends_what_a_closed_one_has_left(scene: Scene) -> None:
+def test_an_open_tab_sends_what_a_closed_one_has_left(scene):
     [node] = scene.start_nodes(1)
     staying, closing = scene.open_tab(), scene.open_tab()
     User(staying, "alice", [node], is_persistent=True).reaches(status="connected")
@@ -41,7 +40,7 @@ def an_open_tab_sends_what_a_closed_one_has_left(scene: Scene) -> None:
     User(staying, "bob", [node]).has_received(*TEXTS)
 
 
-def an_outbox_that_two_tabs_share_arrives_once(scene: Scene) -> None:
+def test_an_outbox_that_two_tabs_share_arrives_once(scene):
     node = Node("late", "eu", scene.folder)
     first = User(scene.open_tab(), "alice", [node], is_persistent=True)
     first.put_into_outbox("bob", *TEXTS)
@@ -55,7 +54,7 @@ def an_outbox_that_two_tabs_share_arrives_once(scene: Scene) -> None:
     bob.has_received(*TEXTS, "from the first tab", "from the second tab")
 
 
-def only_one_of_two_tabs_handles_a_message(scene: Scene) -> None:
+def test_only_one_of_two_tabs_handles_a_message(scene):
     [node] = scene.start_nodes(1)
     pages = [scene.open_tab(), scene.open_tab()]
     tabs = [User(page, "alice", [node], is_persistent=True) for page in pages]
@@ -68,10 +67,10 @@ def only_one_of_two_tabs_handles_a_message(scene: Scene) -> None:
         tab.close()
     handled = [message["text"] for tab in tabs for message in tab.read("received")]
     assert node.metric("waystation_mailbox_delivered_total") > len(TEXTS), "no message reached both tabs"
-    assert sorted(handled) == sorted(TEXTS), handled
+    assert sorted(handled) == sorted(TEXTS)
 
 
-def a_visit_and_an_open_page_handle_each_message_once(scene: Scene) -> None:
+def test_a_visit_and_an_open_page_handle_each_message_once(scene):
     [node] = scene.start_nodes(1)
     page, other = scene.open_tab(), scene.open_tab()
     User(page, "bob", [node]).send("alice", *TEXTS)
@@ -86,5 +85,5 @@ def a_visit_and_an_open_page_handle_each_message_once(scene: Scene) -> None:
     alice.read("client.caughtUp()")
     visited = other.evaluate("visited")
     handled = visited + [message["text"] for message in alice.read("received")]
-    assert sorted(handled) == sorted(TEXTS), handled
-    assert result == {"received": len(visited), "complete": True}, result
+    assert sorted(handled) == sorted(TEXTS)
+    assert result == {"received": len(visited), "complete": True}

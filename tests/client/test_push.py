@@ -9,12 +9,11 @@ from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
-from firefox import Firefox, running_firefox
-from node import Node
-from push_service import PushService
-from scene import Scene
-from until import until
-from website import SOURCES, bundle, serving
+from tests.client.firefox import Firefox, running_firefox
+from tests.client.push_service import PushService
+from tests.client.website import SOURCES, bundle, serving
+from tests.harness.node import Node
+from tests.harness.until import until
 
 TEXT = "Meet me at the café ☕"
 HEADERS_OF_HTTP = {"host", "accept", "user-agent", "content-length", "content-type"}
@@ -41,7 +40,7 @@ SEAL = """(text) => {
 }"""
 
 
-def a_blob_at_another_node_wakes_the_worker_of_a_closed_page_in_firefox(scene: Scene) -> None:
+def test_a_blob_at_another_node_wakes_the_worker_of_a_closed_page_in_firefox(scene):
     service = PushService(scene)
     scene.require_tokens()
     bobs_node, alices_node = scene.start_nodes(2)

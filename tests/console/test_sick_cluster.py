@@ -1,21 +1,19 @@
-"""The checks of the page while a `SickCluster` gets worse, in the order in which they run."""
+"""The page while a `SickCluster` gets worse. Each test goes on where the one before it has ended."""
 
 import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
+import pytest
 from playwright.sync_api import Locator, Page, Route, expect
 
-from checks import Watch, the_browser_has_logged_nothing_and_loaded_nothing_from_elsewhere
-from node import Node
-from process import Process
-from until import until
+from tests.console.sick_cluster import running_sick_cluster
+from tests.console.watch import PHONE, SIZE
+from tests.harness.until import until
 
 LAPTOP = {"width": 1280, "height": 720}
-PHONE = {"width": 360, "height": 740}
 NO_VALUE = "\N{EN DASH}"
-SIZE = r"[\d.]+ [KMGT]iB"
 
 # Whether a text is on one line, and within its box.
 IS_WHOLE = """(name) => {
@@ -26,17 +24,14 @@ IS_WHOLE = """(name) => {
 }"""
 
 
-def send_blobs(watch: Watch, node: Node) -> Process:
-    light = ["--clients", "1", "--mailboxes", "1000", "--in-flight", "1", "--seconds", "300"]
-    return watch.cluster.run("bench", "mailbox", "--url", node.url, *light)
+@pytest.fixture(scope="module")
+def cluster(binary, module_path):
+    with running_sick_cluster(binary, module_path) as cluster:
+        yield cluster
 
 
 def _row(page: Page, kind: str) -> Locator:
     return page.locator(f'#problems [data-kind="{kind}"]')
-
-
-def fact(page: Page, term: str) -> Locator:
-    return page.locator("#facts > div", has=page.get_by_text(term, exact=True)).locator("dd")
 
 
 def _all_problems_are_in_view(page: Page) -> None:
@@ -44,15 +39,6 @@ def _all_problems_are_in_view(page: Page) -> None:
     page.evaluate("scrollTo(0, 0)")
     for row in page.locator("#problems .problem").all():
         expect(row).to_be_in_viewport(ratio=0.99)
-
-
-@contextmanager
-def panel(watch: Watch, node: Node) -> Iterator[None]:
-    watch.node(node).click()
-    try:
-        yield
-    finally:
-        watch.page.keyboard.press("Escape")
 
 
 @contextmanager
@@ -71,20 +57,20 @@ def _edited(page: Page, edit: Callable[[dict[str, Any]], None]) -> Iterator[None
         page.unroute_all(behavior="wait")
 
 
-def the_database_is_on_the_map_and_its_bytes_are_shown_once(watch: Watch) -> None:
+def test_the_database_is_on_the_map_and_its_bytes_are_shown_once(watch):
     page = watch.page
     watch.all_serve()
     expect(page.locator("#problems-title")).to_have_text("No problems")
     expect(page.locator(".database .state")).to_have_text("serving")
     expect(page.locator("#links .store:not(.down)")).to_have_count(3)
-    with send_blobs(watch, watch.cluster.nodes[0]):
+    with watch.send_blobs(watch.cluster.nodes[0]):
         expect(page.locator(".database")).to_contain_text(re.compile(f"{SIZE} of 1 GiB"))
     expect(page.locator("#totals")).to_contain_text(re.compile(f"{SIZE} of 1 GiB"))
     expect(page.locator("#totals > div", has_text="Admission").locator("dd")).to_have_text("off at 3 nodes")
     expect(page.locator(".node .usage")).to_have_text(["0 clients"] * 3)
 
 
-def pod_names_are_not_cut(watch: Watch) -> None:
+def test_pod_names_are_not_cut(watch):
     names = watch.page.locator(".node > b")
     expect(names).to_have_text([node.name for node in watch.cluster.nodes[:3]])
     for size in (PHONE, LAPTOP):
@@ -92,38 +78,38 @@ def pod_names_are_not_cut(watch: Watch) -> None:
         until("each name is whole", lambda: all(name.evaluate(IS_WHOLE) for name in names.all()))
 
 
-def services_that_are_off_have_no_plots(watch: Watch) -> None:
+def test_services_that_are_off_have_no_plots(watch):
     titles = ["Vault requests", "Mailbox blobs", "Vault latency", "Mailbox latency", "Refusals"]
     expect(watch.page.locator("figure:visible h2")).to_have_text(titles)
 
 
-def a_panel_has_uptime_cpu_memory_and_disk(watch: Watch) -> None:
+def test_a_panel_has_uptime_cpu_memory_and_disk(watch):
     facts = {"Uptime": r"\d+ (s|min)", "CPU": r"\d+ %", "Memory": SIZE, "Disk": f"{SIZE} free of {SIZE}"}
-    with panel(watch, watch.cluster.nodes[1]):
+    with watch.panel(watch.cluster.nodes[1]):
         for term, value in facts.items():
-            expect(fact(watch.page, term)).to_have_text(re.compile(f"^{value}"))
+            expect(watch.fact(term)).to_have_text(re.compile(f"^{value}"))
 
 
-def a_node_with_a_full_disk_is_red_and_has_no_latency(watch: Watch) -> None:
+def test_a_node_with_a_full_disk_is_red_and_has_no_latency(watch):
     page, full = watch.page, watch.cluster.nodes[3]
     watch.cluster.start(full)
     expect(watch.node(full)).to_contain_text("Disk full")
     expect(watch.node(full)).to_have_attribute("data-tone", "bad")
     latency = page.locator('.legend [data-line="store_median"] b')
-    # The blobs of an earlier check count for five readings.
+    # The blobs of an earlier test count for five readings.
     expect(latency).to_have_text(NO_VALUE)
-    with send_blobs(watch, full):
+    with watch.send_blobs(full):
         expect(page.locator('.legend [data-line="blob: disk_full"] b')).to_have_text(re.compile("[1-9]"))
         assert latency.text_content() == NO_VALUE, latency.text_content()
 
 
-def a_failed_order_of_a_certificate_is_a_warning(watch: Watch) -> None:
+def test_a_failed_order_of_a_certificate_is_a_warning(watch):
     expect(_row(watch.page, "certificate_order_failed")).to_have_attribute("data-tone", "warn")
     tags = watch.node(watch.cluster.nodes[3]).locator(".tags > *")
     expect(tags).to_have_text(["Disk full", "Certificate order failed"])
 
 
-def a_node_without_its_database_is_red_and_not_ready(watch: Watch) -> None:
+def test_a_node_without_its_database_is_red_and_not_ready(watch):
     page, (first, second, *_) = watch.page, watch.cluster.nodes
     watch.cluster.shut_out(second)
     expect(watch.node(second)).to_contain_text("Database away")
@@ -131,16 +117,16 @@ def a_node_without_its_database_is_red_and_not_ready(watch: Watch) -> None:
     expect(page.locator("#links .store.down")).to_have_attribute("data-id", second.name)
     expect(page.locator(".database")).to_contain_text(f"Unavailable to {second.name}")
     expect(watch.node(first)).to_have_attribute("data-tone", "good")
-    with panel(watch, second):
+    with watch.panel(second):
         problem = page.locator('#own-problems [data-kind="database_away"]')
         expect(problem).to_contain_text("not permitted to log in")
         expect(problem).to_contain_text("What to do: Check that the database runs")
-    with panel(watch, first):
+    with watch.panel(first):
         expect(page.locator("#own-problems .problem")).to_have_count(0)
     expect(watch.node(second).locator(".state")).to_have_text("not ready")
 
 
-def four_problems_and_the_map_are_seen_without_scrolling(watch: Watch) -> None:
+def test_four_problems_and_the_map_are_seen_without_scrolling(watch):
     page, (_, second, third, fourth) = watch.page, watch.cluster.nodes
     watch.cluster.processes[third].kill()
     kinds = {"database_away": second, "node_down": third, "disk_full": fourth, "certificate_order_failed": fourth}
@@ -155,7 +141,7 @@ def four_problems_and_the_map_are_seen_without_scrolling(watch: Watch) -> None:
     _row(page, "disk_full").locator("summary").press("Enter")
 
 
-def the_problems_of_a_large_cluster_are_seen_without_scrolling(watch: Watch) -> None:
+def test_the_problems_of_a_large_cluster_are_seen_without_scrolling(watch):
     def enlarge(cluster: dict[str, Any]) -> None:
         ids = [f"production-relay-waystation-{number}" for number in range(40)]
         cluster["nodes"] = [cluster["nodes"][0] | {"id": name} for name in ids]
@@ -172,34 +158,22 @@ def the_problems_of_a_large_cluster_are_seen_without_scrolling(watch: Watch) -> 
         assert watch.page.locator(".node > b").last.evaluate(IS_WHOLE)
 
 
-def what_an_earlier_release_does_not_tell_is_unknown(watch: Watch) -> None:
+def test_what_an_earlier_release_does_not_tell_is_unknown(watch):
     def age(cluster: dict[str, Any]) -> None:
         cluster["nodes"] = [node | {"vitals": None, "cores": None} for node in cluster["nodes"]]
 
-    with _edited(watch.page, age), panel(watch, watch.cluster.nodes[0]):
+    with _edited(watch.page, age), watch.panel(watch.cluster.nodes[0]):
         for term in ("Uptime", "CPU", "Memory", "Disk"):
-            expect(fact(watch.page, term)).to_have_text("unknown")
+            expect(watch.fact(term)).to_have_text("unknown")
         expect(watch.page.locator("figure:visible")).to_have_count(8)
 
 
-def the_bytes_of_a_database_that_is_down_are_unknown(watch: Watch) -> None:
+def test_the_bytes_of_a_database_that_is_down_are_unknown(watch):
     watch.cluster.database.stop()
     expect(watch.page.locator(".database .state")).to_have_text("unavailable")
     expect(watch.page.locator(".database dd")).to_have_text(["unknown", "unknown"])
     expect(watch.page.locator("#totals")).to_contain_text("0 B or more")
 
 
-ALL = [
-    the_database_is_on_the_map_and_its_bytes_are_shown_once,
-    pod_names_are_not_cut,
-    services_that_are_off_have_no_plots,
-    a_panel_has_uptime_cpu_memory_and_disk,
-    a_node_with_a_full_disk_is_red_and_has_no_latency,
-    a_failed_order_of_a_certificate_is_a_warning,
-    a_node_without_its_database_is_red_and_not_ready,
-    four_problems_and_the_map_are_seen_without_scrolling,
-    the_problems_of_a_large_cluster_are_seen_without_scrolling,
-    what_an_earlier_release_does_not_tell_is_unknown,
-    the_bytes_of_a_database_that_is_down_are_unknown,
-    the_browser_has_logged_nothing_and_loaded_nothing_from_elsewhere,
-]
+def test_the_browser_has_logged_nothing_and_loaded_nothing_from_elsewhere(watch):
+    assert not watch.errors, watch.errors

@@ -5,13 +5,13 @@ import subprocess
 
 from playwright.sync_api import Page
 
-from certificates import make_authority
-from node import Node
-from regions import federation
-from scene import Scene
-from until import until
-from user import TIMEOUT_SECONDS
-from website import bundle
+from tests.client.scene import Scene
+from tests.client.user import TIMEOUT_SECONDS
+from tests.client.website import bundle
+from tests.harness.certificates import Authority
+from tests.harness.node import Node
+from tests.harness.regions import federation
+from tests.harness.until import until
 
 # This takes two chunks, and more than a stream's first window.
 LONG_TEXT = "0123456789" * 60_000
@@ -34,12 +34,12 @@ class Person:
         return list(self.handle.evaluate("(person, plan) => person.visit(plan)", plan))
 
 
-def libp2p_peers_and_the_shell_write_to_offline_peers_across_nodes_and_regions(scene: Scene) -> None:
+def test_libp2p_peers_and_the_shell_write_to_offline_peers_across_nodes_and_regions(scene):
     nodes, page = _start_regions(scene), _open_page(scene)
     _exchange(scene, nodes, page, {})
 
 
-def libp2p_peers_do_so_with_tokens_and_a_stranger_is_refused(scene: Scene) -> None:
+def test_libp2p_peers_do_so_with_tokens_and_a_stranger_is_refused(scene):
     scene.require_tokens()
     scene.settings["RELAY_AUTH_SERVICES"] = "mailbox,p2p"
     nodes, page = _start_regions(scene), _open_page(scene)
@@ -48,7 +48,7 @@ def libp2p_peers_do_so_with_tokens_and_a_stranger_is_refused(scene: Scene) -> No
     alice, stranger = Person(page, scene.token("alice")), Person(page)
     alice.visit(nodes[0], [stranger.id, "Welcome"])
     refusal = stranger.handle.evaluate(REFUSAL, nodes[1].relay_address)
-    assert refusal == "token_missing", refusal
+    assert refusal == "token_missing"
     url = f"http://{nodes[0].addresses['LISTEN']}/v1/peers/{stranger.id}"
     assert page.evaluate(ADMIT, [url, scene.token("carol")]) == 200
     assert stranger.visit(nodes[1]) == [[alice.id, "Welcome"]]
@@ -58,7 +58,7 @@ def _exchange(scene: Scene, nodes: list[Node], page: Page, tokens: dict[str, str
     here, *others = nodes
 
     def shell(command: str, key: str, *arguments: str, text: str = "") -> str:
-        line = [str(scene.options.binary), command, "--url", here.url, "--key", key, *arguments]
+        line = [str(scene.binary), command, "--url", here.url, "--key", key, *arguments]
         settings = {"WAYSTATION_TOKEN": tokens["shell"]} if tokens else {}
         return subprocess.check_output(line, input=text, env=settings, text=True, timeout=TIMEOUT_SECONDS)
 
@@ -80,10 +80,10 @@ def _exchange(scene: Scene, nodes: list[Node], page: Page, tokens: dict[str, str
 def _start_regions(scene: Scene) -> list[Node]:
     scene.settings |= {"RELAY_SERVICES": "mailbox,p2p", "RELAY_P2P_LISTEN": "/ip4/127.0.0.1/tcp/0/ws"}
     nodes = one, two, abroad = [Node(name, name[:2], scene.folder) for name in ("eu-1", "eu-2", "us-1")]
-    make_authority(scene.folder)
-    scene.start(abroad, federation(scene.folder, abroad, one) | {"RELAY_CLUSTER_SECRET": secrets.token_hex(32)})
+    authority = Authority(scene.folder)
+    scene.start(abroad, federation(authority, abroad, one) | {"RELAY_CLUSTER_SECRET": secrets.token_hex(32)})
     for node in (one, two):
-        scene.start(node, federation(scene.folder, node, abroad))
+        scene.start(node, federation(authority, node, abroad))
     until("the nodes are linked", lambda: all(node.metric("waystation_links_up") == 1 for node in (one, two)))
     until("the regions are linked", lambda: all(node.metric("waystation_federation_up") == 1 for node in nodes))
     return nodes

@@ -1,14 +1,13 @@
-"""The checks of the page, in the order in which they run."""
+"""The page of two regions. Each test goes on where the one before it has ended."""
 
 import re
-import tempfile
 import time
 
-from playwright.sync_api import Locator, Page, expect
+import pytest
+from playwright.sync_api import expect
 
-from cluster import MARKUP, REMOTE_URL, Cluster
-from node import Node
-from until import until
+from tests.console.cluster import MARKUP, REMOTE_URL, running_cluster
+from tests.harness.until import until
 
 # Any valid public key will do, so this is the base point of Ed25519.
 RECIPIENT = "58" + "66" * 31
@@ -28,29 +27,13 @@ VAULT = """async ([url, vault_id]) => {
 }"""
 
 
-class Watch:
-    """The page of a cluster's console, and all that went wrong in it."""
-
-    def __init__(self, cluster: Cluster, page: Page) -> None:
-        self.cluster = cluster
-        self.page = page
-        self.console = cluster.start_console()
-        self.url = f"http://{cluster.console_address}/"
-        self.errors: list[str] = []
-        page.on("console", lambda message: self.errors.append(f"{message.type}: {message.text}"))
-        page.on("pageerror", lambda error: self.errors.append(str(error)))
-        page.on("request", lambda sent: sent.url.startswith(self.url) or self.errors.append(f"loaded {sent.url}"))
-        page.goto(self.url)
-
-    def node(self, node: Node) -> Locator:
-        return self.page.locator(f'.node[data-id="{node.name}"]')
-
-    def all_serve(self) -> None:
-        expect(self.page.locator(".node .state")).to_have_text(["serving"] * 3)
-        expect(self.page.locator("#link-summary")).to_have_text("3 links up")
+@pytest.fixture(scope="module")
+def cluster(binary, module_path):
+    with running_cluster(binary, module_path, 3) as cluster:
+        yield cluster
 
 
-def the_page_shows_the_nodes_their_links_and_the_other_region(watch: Watch) -> None:
+def test_the_page_shows_the_nodes_their_links_and_the_other_region(watch):
     watch.all_serve()
     expect(watch.page.locator(".node b")).to_have_text([node.name for node in watch.cluster.nodes])
     expect(watch.page.locator(".node .usage")).to_have_text([re.compile(r"0 clients\s*0 B")] * 3)
@@ -60,12 +43,12 @@ def the_page_shows_the_nodes_their_links_and_the_other_region(watch: Watch) -> N
     expect(watch.page.locator("#federated [data-kind=warning]")).to_contain_text("RELAY_NOISE_STATIC_KEY differs")
 
 
-def markup_from_another_cluster_is_text(watch: Watch) -> None:
+def test_markup_from_another_cluster_is_text(watch):
     expect(watch.page.locator("#federated")).to_contain_text(REMOTE_URL)
     expect(watch.page.locator("#federated :is(img, b)")).to_have_count(0)
 
 
-def the_keyboard_opens_a_node_where_the_markup_of_a_client_is_hashed(watch: Watch) -> None:
+def test_the_keyboard_opens_a_node_where_the_markup_of_a_client_is_hashed(watch):
     page, second = watch.page, watch.cluster.nodes[1]
     with page.context.browser.new_page() as client:
         client.goto(f"http://{second.addresses['LISTEN']}/health")
@@ -83,7 +66,7 @@ def the_keyboard_opens_a_node_where_the_markup_of_a_client_is_hashed(watch: Watc
     expect(watch.node(second)).to_be_focused()
 
 
-def plots_move_with_the_traffic_of_other_nodes(watch: Watch) -> None:
+def test_plots_move_with_the_traffic_of_other_nodes(watch):
     page, (_, second, third) = watch.page, watch.cluster.nodes
     expect(page.locator('.legend [data-line="requests"] b')).to_have_text("0")
     light = ["--in-flight", "1", "--seconds", "300"]
@@ -106,19 +89,18 @@ def plots_move_with_the_traffic_of_other_nodes(watch: Watch) -> None:
     page.get_by_role("button", name="Close").click()
 
 
-def the_keys_of_one_address_are_added_up_among_the_senders(watch: Watch) -> None:
+def test_the_keys_of_one_address_are_added_up_among_the_senders(watch, tmp_path):
     page, first = watch.page, watch.cluster.nodes[0]
-    with tempfile.TemporaryDirectory() as folder:
-        for key in ("one", "two"):
-            options = ["--url", first.url, "--key", f"{folder}/{key}", "--file", __file__]
-            watch.cluster.run("send", *options, RECIPIENT).finish(60)
+    for key in ("one", "two"):
+        options = ["--url", first.url, "--key", str(tmp_path / key), "--file", __file__]
+        watch.cluster.run("send", *options, RECIPIENT).finish(60)
     watch.node(first).click()
     expect(page.locator("#senders tbody tr")).to_contain_text(["key", "key", "address, 2 senders"])
     expect(page.locator("#senders")).not_to_contain_text("127.0.0.1")
     page.get_by_role("button", name="Close").click()
 
 
-def the_page_fits_a_phone_in_both_themes(watch: Watch) -> None:
+def test_the_page_fits_a_phone_in_both_themes(watch):
     page, backgrounds = watch.page, set()
     page.set_viewport_size({"width": 360, "height": 740})
     for theme in ("dark", "light"):
@@ -128,7 +110,7 @@ def the_page_fits_a_phone_in_both_themes(watch: Watch) -> None:
     assert len(backgrounds) == 2, backgrounds
 
 
-def a_killed_node_is_shown_as_down(watch: Watch) -> None:
+def test_a_killed_node_is_shown_as_down(watch):
     """The delay is only printed, because the nodes of a busy machine wait longer for each other on purpose."""
     cluster, last = watch.cluster, watch.cluster.nodes[2]
     watch.all_serve()
@@ -138,7 +120,7 @@ def a_killed_node_is_shown_as_down(watch: Watch) -> None:
     print(f"the node was shown as down after {time.monotonic() - killed:.1f} s")
 
 
-def a_problem_is_listed_with_advice_until_it_ends(watch: Watch) -> None:
+def test_a_problem_is_listed_with_advice_until_it_ends(watch):
     problem, last = watch.page.locator('.problem[data-kind="node_lost"]'), watch.cluster.nodes[2]
     expect(problem.first).to_contain_text(f"node {last.name}")
     expect(problem.first).to_contain_text("What to do: Start it again")
@@ -149,7 +131,7 @@ def a_problem_is_listed_with_advice_until_it_ends(watch: Watch) -> None:
     expect(problem).to_have_count(0)
 
 
-def a_broken_link_to_the_other_region_is_shown(watch: Watch) -> None:
+def test_a_broken_link_to_the_other_region_is_shown(watch):
     watch.cluster.processes[watch.cluster.remote].kill()
     expect(watch.page.locator("#federated .state")).to_have_text("down")
     expect(watch.page.locator("#federated .connector")).to_have_text("0 of 3 up")
@@ -158,7 +140,7 @@ def a_broken_link_to_the_other_region_is_shown(watch: Watch) -> None:
     watch.all_serve()
 
 
-def the_page_says_that_its_node_is_away_and_comes_back(watch: Watch) -> None:
+def test_the_page_says_that_its_node_is_away_and_comes_back(watch):
     first = watch.cluster.nodes[0]
     watch.cluster.processes[first].kill()
     expect(watch.page.get_by_role("alert")).to_contain_text("The node is away")
@@ -168,29 +150,13 @@ def the_page_says_that_its_node_is_away_and_comes_back(watch: Watch) -> None:
     watch.all_serve()
 
 
-def the_browser_has_logged_nothing_and_loaded_nothing_from_elsewhere(watch: Watch) -> None:
+def test_the_browser_has_logged_nothing_and_loaded_nothing_from_elsewhere(watch):
     assert not watch.errors, watch.errors
 
 
-def the_page_outlives_a_restart_of_the_console(watch: Watch) -> None:
+def test_the_page_outlives_a_restart_of_the_console(watch):
     """This comes last, because a browser logs each connection that is refused."""
     watch.console.kill()
     expect(watch.page.get_by_role("alert")).to_contain_text("The console is away")
     watch.cluster.start_console()
     expect(watch.page.locator("#status")).to_have_text("Live")
-
-
-ALL = [
-    the_page_shows_the_nodes_their_links_and_the_other_region,
-    markup_from_another_cluster_is_text,
-    the_keyboard_opens_a_node_where_the_markup_of_a_client_is_hashed,
-    plots_move_with_the_traffic_of_other_nodes,
-    the_keys_of_one_address_are_added_up_among_the_senders,
-    the_page_fits_a_phone_in_both_themes,
-    a_killed_node_is_shown_as_down,
-    a_problem_is_listed_with_advice_until_it_ends,
-    a_broken_link_to_the_other_region_is_shown,
-    the_page_says_that_its_node_is_away_and_comes_back,
-    the_browser_has_logged_nothing_and_loaded_nothing_from_elsewhere,
-    the_page_outlives_a_restart_of_the_console,
-]
