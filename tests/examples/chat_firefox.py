@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
-from firefox import TIMEOUT_SECONDS, running_firefox
-from until import until
+from tests.client.firefox import TIMEOUT_SECONDS, running_firefox
+from tests.harness.until import until
 
 TEXT = "Are you awake? ☕"
 SEND = """(text) => {

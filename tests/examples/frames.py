@@ -5,11 +5,11 @@ import os
 import re
 import time
 from contextlib import ExitStack
-from pathlib import Path
 
 from websockets.sync.client import ClientConnection, connect
 
-ROOT = Path(__file__).parents[2]
+from tests.harness.tools import ROOT
+
 PAGE = (ROOT / "docs/mailbox-protocol.md").read_text(encoding="utf-8")
 LINE = re.compile(r"^(\w+) +([→←]) (\S+) +(\{.*\})(?: \+ (\w+))?$", re.MULTILINE)
 NAMES = re.compile(r"\b(ALICE|BOB|CAROL|ERIN|FRED|PHONE|LAPTOP|HASH)\b")
@@ -24,7 +24,7 @@ def play(urls: list[str]) -> None:
     # The page calls ids that the relay chooses r1, r2 and so on.
     ids: dict[str, str] = {}
     with ExitStack() as stack:
-        sockets = {}
+        sockets: dict[str, ClientConnection] = {}
         for who, direction, name, text, contents in lines:
             if who not in sockets:
                 sockets[who] = stack.enter_context(connect(urls[len(sockets) % len(urls)], proxy=None))
@@ -33,6 +33,7 @@ def play(urls: list[str]) -> None:
                 send(sockets[who], name, payload, contents.encode())
                 continue
             frame = sockets[who].recv(TIMEOUT_SECONDS)
+            assert isinstance(frame, bytes), f"{who} got the text {frame}"
             end = 4 + int.from_bytes(frame[:4], "big")
             assert len(frame) >= end and frame[end:] == contents.encode(), f"{who} got {frame!r}"
             message = json.loads(frame[4:end])

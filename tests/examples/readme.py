@@ -2,25 +2,22 @@
 
 Each `sh` block is typed and must succeed. Each line of a `text` block must appear in the output of its section, where
 `…` stands for any text. Blocks in other languages are only shown to the reader.
-
-usage: readme.py PAGE DIRECTORY HEADING   runs the commands below one heading, if the page has it
 """
 
 import os
 import re
 import signal
 import subprocess
-import sys
 import textwrap
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import Any
 
-from terminal import watched
-from until import until
+from tests.harness.terminal import watched
+from tests.harness.until import until
 
-ROOT = Path(__file__).parents[2]
 TIMEOUT_SECONDS = 120
 HEADING_OR_BLOCK = re.compile(r"^## ([^\n]*)|^ *```(\w*)[^\n]*\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
 
@@ -36,15 +33,10 @@ def sections(page: Path) -> dict[str, list[tuple[str, str]]]:
     return blocks
 
 
-def bare_environment(work: Path) -> dict[str, str]:
-    """An environment without the developer's settings, in which commands keep their files in `work`."""
-    return {"PATH": os.environ["PATH"], "HOME": str(work), "TMPDIR": str(work), "LANG": "C.UTF-8"}
-
-
 class Shell:
     """One Bash. Its output, and that of its jobs, is in a file."""
 
-    def __init__(self, bash: subprocess.Popen, output: Path, page: Path, timeout: float) -> None:
+    def __init__(self, bash: subprocess.Popen[str], output: Path, page: Path, timeout: float) -> None:
         self._bash = bash
         self._output = output
         self._start = 0
@@ -64,6 +56,7 @@ class Shell:
     def type(self, commands: str) -> None:
         """Returns when the commands have ended. Raises an error if one has failed."""
         done = f"typed {os.urandom(8).hex()}"
+        assert self._bash.stdin
         self._bash.stdin.write(f"{{\n{watched(commands)}\n}} </dev/null\necho {done} $?\n")
         self._bash.stdin.flush()
         [ended] = self.expect(f"…{done} …", seconds=self._timeout)
@@ -86,22 +79,21 @@ class Shell:
 
 @contextmanager
 def running_shell(
-    page: Path, directory: Path, environment: Mapping[str, str], timeout: float = TIMEOUT_SECONDS
+    page: Path,
+    directory: Path,
+    output: Path,
+    environment: Mapping[str, str],
+    timeout: float = TIMEOUT_SECONDS,
+    prefix: Sequence[Path] = (),
 ) -> Iterator[Shell]:
-    """A shell in `directory`, with its log beside it. It ends with the `with` block, and so do its jobs."""
-    output = directory.with_name("shell.log")
+    """A shell in `directory`, under the command in `prefix`. It ends with the `with` block, and so do its jobs."""
+    command: list[str | Path] = [*prefix, "bash"]
     with output.open("ab") as file:
-        streams = {"stdin": subprocess.PIPE, "stdout": file, "stderr": file}
-        bash = subprocess.Popen(["bash"], cwd=directory, env=environment, text=True, process_group=0, **streams)
+        streams: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": file, "stderr": file}
+        bash = subprocess.Popen(command, cwd=directory, env=environment, text=True, process_group=0, **streams)
     try:
         yield Shell(bash, output, page, timeout)
     finally:
         with suppress(ProcessLookupError):
             os.killpg(bash.pid, signal.SIGKILL)
         bash.wait()
-
-
-if __name__ == "__main__":
-    section = sections(Path(sys.argv[1])).get(sys.argv[3], [])
-    script = "".join(text for language, text in section if language == "sh")
-    subprocess.run(["bash", "-c", watched(script)], cwd=sys.argv[2], stdin=subprocess.DEVNULL, check=True)

@@ -1,4 +1,4 @@
-// Makes keys and tokens with jose, for tokens.py. It reads the orders as JSON, and prints the JWK Set and the tokens.
+// Makes keys and tokens with jose, for test_tokens.py. It reads orders as JSON, and prints the JWK Set and the tokens.
 //
 // usage: tokens.mjs DIRECTORY SECRET   jose is installed in that directory
 

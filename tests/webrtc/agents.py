@@ -4,7 +4,8 @@ import asyncio
 import time
 
 from aioice import Connection, TransportPolicy
-from cluster import TURN_PORT, Node, credentials
+
+from tests.harness.node import Node, turn_credentials
 
 TIMEOUT_SECONDS = 20
 MESSAGES = 100
@@ -33,10 +34,10 @@ async def talk(nodes: list[Node], transport: str) -> str:
 
 
 def _agent(node: Node, transport: str) -> Connection:
-    username, password = credentials()
+    username, password = turn_credentials("webrtc", 600)
     return Connection(
         ice_controlling=False,
-        turn_server=(node.ip, TURN_PORT),
+        turn_server=(node.host, node.turn_port),
         turn_username=username,
         turn_password=password,
         turn_transport=transport,

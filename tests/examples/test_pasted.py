@@ -1,21 +1,24 @@
-"""Lets each command in the shell blocks of the given pages, or of all, fail in turn. No change may follow."""
+"""Lets each command in the shell blocks of each page fail in turn. No change may follow."""
 
 import os
 import re
 import shutil
 import subprocess
-import sys
-import tempfile
 import textwrap
 from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
+
+from tests.harness.tools import ROOT
+
+PAGES = subprocess.check_output(["git", "ls-files", "*.md"], cwd=ROOT, text=True).splitlines()
 BLOCK = re.compile(r"^ *```(?:sh|bash|shell)\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
 # These only read, build or test. Every other command counts as a change.
 HARMLESS = re.compile(
     r"(grep|tail|tr|base64|sha256sum|sed(?! -i)|openssl (dgst|base64)|kubectl (get|wait|rollout status)"
     r"|waystation (health|bench|admin (status|members|blocks))"
-    r"|(sudo )?make|\.ci/run|scripts/test\.sh|python3 tests|scripts/prepare\.sh cargo (check|test))\b"
+    r"|(sudo )?make|\.ci/run|scripts/test\.sh|scripts/python\.sh -m (pytest|tests)|cargo (check|test))\b"
 )
 # These may not even follow in a later block below the same heading.
 DESTROYS = re.compile(r"\b(rm -f?r|delete (pvc|persistentvolumeclaim|namespace)|volume rm|destroy)")
@@ -76,22 +79,19 @@ def faults(root: Path, block: str, later: str) -> Iterator[str]:
                 yield f"`{changes[0]}` runs after `{failing}` has failed"
 
 
-def main() -> int:
-    pages = sys.argv[1:] or subprocess.check_output(["git", "ls-files", "*.md"], text=True).splitlines()
-    found = []
-    with tempfile.TemporaryDirectory() as folder:
-        libraries = re.findall(r"/\S+", subprocess.check_output(["ldd", shutil.copy("/bin/bash", folder)], text=True))
-        subprocess.run(["cp", "--parents", "/dev/null", *libraries, folder], check=True)
-        assert list(faults(Path(folder), "a\nb\n", "")) == ["`b` runs after `a` has failed"], "unshare does not work"
-        for page in pages:
-            text = Path(page).read_text(encoding="utf-8")
-            for block in BLOCK.finditer(text):
-                later = "".join(map(textwrap.dedent, BLOCK.findall(text[block.end() :].split("\n##")[0])))
-                line = text.count("\n", 0, block.start()) + 1
-                found += [f"{page}:{line}: {fault}" for fault in faults(Path(folder), textwrap.dedent(block[1]), later)]
-    print(*found or [f"ok  the commands of {len(pages)} pages stop at a failure"], sep="\n")
-    return 1 if found else 0
+@pytest.fixture(scope="module")
+def root(module_path):
+    libraries = re.findall(r"/\S+", subprocess.check_output(["ldd", shutil.copy("/bin/bash", module_path)], text=True))
+    subprocess.run(["cp", "--parents", "/dev/null", *libraries, module_path], check=True)
+    assert list(faults(module_path, "a\nb\n", "")) == ["`b` runs after `a` has failed"], "unshare does not work"
+    return module_path
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+@pytest.mark.parametrize("page", [pytest.param(page, marks=pytest.mark.page(name=page)) for page in PAGES])
+def test_the_commands_of_a_page_stop_at_a_failure(root, page):
+    text, found = (ROOT / page).read_text(encoding="utf-8"), []
+    for block in BLOCK.finditer(text):
+        later = "".join(map(textwrap.dedent, BLOCK.findall(text[block.end() :].split("\n##")[0])))
+        line = text.count("\n", 0, block.start()) + 1
+        found += [f"{page}:{line}: {fault}" for fault in faults(root, textwrap.dedent(block[1]), later)]
+    assert not found, "\n".join(found)

@@ -5,13 +5,15 @@ Other files, such as source code, alerts and scripts, mention pages of the manua
 
 import re
 import subprocess
-import sys
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
-ROOT = Path(__file__).parents[2]
+import pytest
+
+from tests.harness.tools import ROOT
+
 MENTION = re.compile(r"\b(docs/[\w/-]+\.md)\b(?:#([\w-]+))?")
 
 
@@ -45,14 +47,10 @@ def broken_mentions(file: Path) -> Iterator[str]:
             yield f"{file.relative_to(ROOT)}:{line}: {mention[0]} leads nowhere"
 
 
-def main() -> int:
+@pytest.mark.links
+def test_all_links_and_mentions_resolve():
     listing = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
     names = subprocess.check_output(listing, cwd=ROOT, text=True).split("\0")
     files = [ROOT / name for name in names if (ROOT / name).is_file()]
     broken = [link for file in files for link in (broken_links if file.suffix == ".md" else broken_mentions)(file)]
-    print(*broken or [f"ok  the links in {len(files)} files resolve"], sep="\n")
-    return 1 if broken else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    assert not broken, "\n".join(broken)

@@ -4,15 +4,14 @@ import json
 import secrets
 import subprocess
 import time
-from collections.abc import Callable
 from contextlib import closing, suppress
 from dataclasses import asdict, dataclass, replace
-from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
 import jwt
+import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from jwt.algorithms import HMACAlgorithm
@@ -20,10 +19,10 @@ from jwt.utils import force_bytes
 from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
-import frames
-from node import Node
-from report import Report
-from until import until
+from tests.examples import frames
+from tests.harness.node import Node
+
+pytestmark = pytest.mark.page(name="examples/README.md")
 
 SECRET = "the key is this text in UTF-8: Grüße"
 AUDIENCE = "chat"
@@ -48,17 +47,23 @@ class Order:
         return replace(self, claims=self.claims | claims)
 
 
-# A library returns its JWK Set as `jwks`, and one of `tokens` for each order.
-Library = Callable[[list[Order]], Any]
+@pytest.mark.parametrize("has_secret", [True, False], ids=["a JWK Set and a secret", "only a JWK Set"])
+@pytest.mark.parametrize("library", ["jose", "PyJWT"])
+def test_a_node_admits_or_refuses_each_token_as_it_should(library, has_secret, clone, start_node, tmp_path):
+    cases = _cases(has_secret)
+    orders = [order for order, _ in cases.values()]
+    made = _jose(clone, orders) if library == "jose" else _pyjwt(orders)
+    jwks = tmp_path / "jwks.json"
+    jwks.write_text(json.dumps(made["jwks"]))
+    secret = {"RELAY_AUTH_SECRET": SECRET} if has_secret else {}
+    node = start_node(RELAY_AUTH_JWKS=str(jwks), RELAY_AUTH_AUDIENCE=AUDIENCE, RELAY_AUTH_ISSUER=ISSUER, **secret)
 
-
-def check(report: Report, work: Path) -> None:
-    libraries: dict[str, Library] = {"jose": partial(_jose, work), "PyJWT": _pyjwt}
-    for name, library in libraries.items():
-        for has_secret in (True, False):
-            cases, keys = _cases(has_secret), "a JWK Set and a secret" if has_secret else "only a JWK Set"
-            with report.check(f"a node with {keys} admits or refuses {len(cases)} tokens of {name} as it should"):
-                _show(work, library, cases, has_secret)
+    wrong = []
+    for (name, (_, expected)), token in zip(cases.items(), made["tokens"], strict=True):
+        outcomes = _outcomes(node, token)
+        if set(outcomes.values()) != {expected}:
+            wrong.append(f"{name}: {outcomes} instead of {expected}")
+    assert not wrong, "\n".join(wrong)
 
 
 def _cases(has_secret: bool) -> dict[str, tuple[Order, str]]:
@@ -89,31 +94,6 @@ def _cases(has_secret: bool) -> dict[str, tuple[Order, str]]:
     return cases
 
 
-def _show(work: Path, library: Library, cases: dict[str, tuple[Order, str]], has_secret: bool) -> None:
-    made = library([order for order, _ in cases.values()])
-    node = Node(f"tokens-{secrets.token_hex(4)}", "eu", work)
-    jwks = work / f"{node.name}.json"
-    jwks.write_text(json.dumps(made["jwks"]))
-    settings = {"RELAY_AUTH_JWKS": str(jwks), "RELAY_AUTH_AUDIENCE": AUDIENCE, "RELAY_AUTH_ISSUER": ISSUER}
-    if has_secret:
-        settings["RELAY_AUTH_SECRET"] = SECRET
-
-    with node.start(work / "bin/waystation", settings) as process:
-
-        def is_ready() -> bool:
-            process.check_runs()
-            node.check_ready()
-            return True
-
-        until("the node is ready", is_ready)
-        wrong = []
-        for (name, (_, expected)), token in zip(cases.items(), made["tokens"], strict=True):
-            outcomes = _outcomes(node, token)
-            if set(outcomes.values()) != {expected}:
-                wrong.append(f"{name}: {outcomes} instead of {expected}")
-        assert not wrong, "\n".join(wrong)
-
-
 def _outcomes(node: Node, token: str) -> dict[str, str]:
     header, query = {"Authorization": f"Bearer {token}"}, f"?access_token={token}"
     return {
@@ -142,8 +122,8 @@ def _shake_hands(node: Node, query: str, headers: dict[str, str]) -> str:
         return str(socket.close_reason) if socket.close_code == 4401 else f"close code {socket.close_code}"
 
 
-def _jose(work: Path, orders: list[Order]) -> Any:
-    command = ["node", str(Path(__file__).with_suffix(".mjs")), str(work / "examples/chat"), SECRET]
+def _jose(clone: Path, orders: list[Order]) -> Any:
+    command = ["node", str(Path(__file__).with_name("tokens.mjs")), str(clone / "examples/chat"), SECRET]
     text = json.dumps([asdict(order) for order in orders])
     return json.loads(subprocess.check_output(command, input=text, text=True, timeout=TIMEOUT_SECONDS))
 

@@ -1,0 +1,1 @@
+"""The walkthrough of CONTRIBUTING.md: `make contributing`."""

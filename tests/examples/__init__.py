@@ -1,0 +1,1 @@
+"""The guides, the examples, the chat and the manual's links: `make examples`."""
