@@ -8,6 +8,7 @@ from tests.nemesis.checks.run import Run
 from tests.nemesis.clients.dcp import ACCEPTED, REFUSED
 
 TOO_LITTLE = "the run did too little to mean anything"
+UNREAD = "stored blob could not be read in time"
 NAME = "keep1-token"
 TOKEN = "routing token"
 TAKEN = "routing token taken by a second key"
@@ -24,6 +25,9 @@ class Example:
     def fault(self, name: str, began: float, over: float) -> None:
         self.note(began, "fault", fault=name, number=began)
         self.note(over, "fault-over", number=began)
+
+    def read_to_end(self, box: str, time: float = 300) -> None:
+        self.note(time + 1, "read-to-end", box=box, opened=time)
 
     def expect(self, *titles: str, **setup: object) -> None:
         """Asserts that these are the violations, with these changes to the set-up."""

@@ -5,7 +5,7 @@ import pytest
 
 from tests.nemesis.checks.nodes import listed_in
 from tests.nemesis.clients.dcp import REFUSED
-from tests.nemesis.histories import Cluster
+from tests.nemesis.histories import UNREAD, Cluster
 
 
 @pytest.fixture
@@ -14,13 +14,38 @@ def history():
 
 
 def test_a_stored_blob_must_be_delivered(history):
+    history.read_to_end("once1")
     history.store(1, "n1")
     history.expect("stored blob lost")
     history.deliver(2, "n2")
     history.expect()
 
 
+@pytest.mark.parametrize(("is_purged", "title"), [(False, "stored blob lost"), (True, "purge deleted a later blob")])
+def test_a_blob_is_gone_only_if_a_later_visit_read_its_mailbox_to_the_end(history, is_purged, title):
+    if is_purged:
+        history.purge(1, "n1")
+    history.store(5, "n1")
+    history.read_to_end("once2")
+    history.read_to_end("once1", 4.5)
+    history.expect(UNREAD)
+    history.read_to_end("once1")
+    history.expect(title)
+
+
+def test_a_blob_was_missing_at_the_first_visit_only_if_that_read_to_the_end(history):
+    history.store(1, "n1")
+    history.note(60, "last-visit")
+    history.note(70, "last-visit")
+    history.read_to_end("once1", 71)
+    history.deliver(71.5, "n1")
+    history.expect(UNREAD)
+    history.read_to_end("once1", 61)
+    history.expect("blob missing at a visit")
+
+
 def test_only_the_wipe_of_its_own_disk_excuses_a_lost_blob(history):
+    history.read_to_end("once1")
     history.store(1, "n1")
     history.note(21, "wiped", node="n2")
     history.expect("stored blob lost")
@@ -72,6 +97,7 @@ def test_a_node_never_delivers_what_it_has_purged(history):
 
 
 def test_a_purge_takes_only_earlier_blobs(history):
+    history.read_to_end("once1")
     history.store(21, "n3", "b1")
     history.purge(22, "n2")
     history.expect(skew=-20)

@@ -27,6 +27,7 @@ def history():
 
 
 def test_no_wipe_excuses_a_lost_blob(history):
+    history.read_to_end("once1")
     history.store(1, "n1")
     history.note(22, "wiped", node="n1")
     history.expect("stored blob lost")

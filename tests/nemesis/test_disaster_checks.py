@@ -4,7 +4,7 @@
 import pytest
 
 from tests.nemesis.clients.dcp import REFUSED
-from tests.nemesis.histories import TAKEN, Federation
+from tests.nemesis.histories import NAME, TAKEN, Federation
 
 BOX = "erase1"
 ERASED = "erased blob delivered by a region that can reach another/fault"
@@ -140,6 +140,7 @@ def test_a_run_fails_if_nobody_tried_the_region(history):
 
 
 def test_a_restore_loses_only_the_blobs_since_the_backup(history):
+    history.read_to_end(NAME)
     history.disaster("restore")
     history.store(61, "us")
     history.expect(database_cluster="us")
@@ -148,6 +149,7 @@ def test_a_restore_loses_only_the_blobs_since_the_backup(history):
 
 
 def test_a_rebuild_loses_only_the_blobs_of_its_region(history):
+    history.read_to_end(NAME)
     history.disaster("rebuild")
     history.store(59, "us")
     history.expect()
@@ -156,6 +158,7 @@ def test_a_rebuild_loses_only_the_blobs_of_its_region(history):
 
 
 def test_a_rebuilt_region_loses_no_new_blob(history):
+    history.read_to_end(NAME)
     history.disaster("rebuild")
     history.store(111, "us")
     history.expect(LOST)

@@ -35,6 +35,9 @@ class Exchange(Example):
         members = {"client": "chromium", "number": number, "sequence": number, "digest": "good", "bytes": 10}
         self.note(time, "deliver", **(members | changes))
 
+    def visit(self, time: float, device: str) -> None:
+        self.note(time, "read-to-end", client="chromium", device=device)
+
     def overtake(self, time: float, through: str, *sides: list[str]) -> None:
         """Message 1 passes message 0, which n1 holds. The sides are out of reach from second 20 to 30."""
         self.note(30, "out-of-reach", since=20, sides=sides)
@@ -53,6 +56,9 @@ def history():
 def test_both_devices_download_an_attachment_once(history):
     history.note(1, "attach", name="a", digest="good")
     history.note(2, "download", client="chromium", device="first", name="a", digest="good")
+    history.visit(100, "second")
+    history.expect("attachment could not be read in time")
+    history.note(2, "stored-for-group", item="a")
     history.expect("attachment lost")
     history.note(3, "download", client="chromium", device="second", name="a", digest="good")
     history.expect()
@@ -62,6 +68,7 @@ def test_both_devices_download_an_attachment_once(history):
 
 def test_a_message_arrives_exactly_once(history):
     history.send(1, 0)
+    history.visit(100, "first")
     history.expect("message lost")
     history.deliver(2, 0)
     history.expect()
@@ -73,11 +80,36 @@ def test_the_group_gets_each_message_once_and_no_notice_twice(history):
     history.send(1, 0)
     history.events[-2]["isForGroup"] = True
     history.deliver(2, 0)
+    history.visit(100, "second")
+    history.expect("copy could not be read in time", "notices twice or never")
+    history.note(2, "stored-for-group", item=0)
     history.expect("copy lost", "notices twice or never")
     for titles in ([], ["copy twice or damaged", "notices twice or never"]):
         history.note(3, "copy", client="chromium", number=0, digest="good")
         history.note(3, "notice", client="chromium", sequence=1, **{"as": "copy"})
         history.expect(*titles)
+
+
+def test_a_message_is_lost_only_if_a_later_visit_read_its_mailbox_to_the_end_without_it(history):
+    history.send(5, 0)
+    history.visit(4, "first")
+    history.visit(100, "second")
+    history.expect("message could not be read in time")
+    history.visit(100, "first")
+    history.expect("message lost")
+    history.note(101, "found", client="chromium", device="first", item=0)
+    history.expect("message could not be read in time")
+
+
+def test_an_unfinished_download_is_lost_only_if_the_relay_lacks_a_part(history):
+    history.note(1, "attach", name="a", digest="good")
+    history.note(2, "stored-for-group", item="a")
+    history.note(3, "download", client="chromium", device="first", name="a", digest="good")
+    history.note(3, "found", client="chromium", device="second", item="a")
+    history.visit(100, "second")
+    history.expect("attachment could not be read in time")
+    history.note(4, "gone", client="chromium", device="second", item="a")
+    history.expect("attachment lost")
 
 
 def test_a_message_arrives_whole(history):

@@ -5,7 +5,7 @@ import pytest
 from tests.nemesis.checks import regions
 from tests.nemesis.checks.run import Run
 from tests.nemesis.clients.dcp import REFUSED
-from tests.nemesis.histories import NAME, TAKEN, TOKEN, Federation
+from tests.nemesis.histories import NAME, TAKEN, TOKEN, UNREAD, Federation
 
 OWNER_REFUSED = "owner refused its own routing token"
 
@@ -122,6 +122,7 @@ def test_no_wipe_loses_an_established_name(history):
 
 
 def test_the_older_key_gets_the_blobs_from_the_time_of_a_conflict(history):
+    history.read_to_end(NAME)
     history.bind(21, "eu")
     history.squat(22, "us")
     history.store(23, "us")
@@ -199,6 +200,7 @@ def test_the_region_with_the_key_gives_a_stranger_nothing(mixed):
 
 
 def test_only_the_blobs_in_the_region_of_a_second_key_may_stay_there(mixed):
+    mixed.read_to_end(NAME)
     mixed.bind(1, "eu")
     mixed.store(2, "us")
     mixed.expect("stored blob lost")
@@ -216,3 +218,11 @@ def test_only_the_region_of_a_second_key_may_ignore_an_acknowledgment(mixed):
         mixed.note(60, "acked", blobs=[f"b{time}"], node="eu")
         mixed.note(62, "deliver", blob=f"b{time}", box=NAME, node="eu", role="owner", session=1, opened=61)
         mixed.expect(*titles)
+
+
+def test_an_unread_blob_fails_the_run_unless_it_may_stay_with_a_second_key(mixed):
+    mixed.bind(1, "eu")
+    mixed.store(2, "us")
+    mixed.expect(UNREAD)
+    mixed.squat(25, "us")
+    mixed.expect()

@@ -71,7 +71,8 @@ class Direction:
             elif number not in self._stored:
                 yield self._finding("send never settled", send, "has no outcome")
             elif number not in self._arrived:
-                yield self._finding("message lost", self._stored[number], f"stored at {self._stored[number]['node']}")
+                stored = self._stored[number]
+                yield self._finding(f"message {self._fate('first', number)}", stored, f"stored at {stored['node']}")
         for first, second in itertools.pairwise(self._direct):
             if second < first:
                 yield self._finding("message stored out of order", self._stored[second], f"after {first}")
@@ -104,8 +105,10 @@ class Direction:
             Counter((event["number"], event["from"], event["digest"]) for event in events)
             for events in (sent, self._events("copy", self._recipient))
         )
-        for kind, wrong in (("copy lost", due - got), ("copy twice or damaged", got - due)):
-            yield from (Finding(kind, f"message {number} from {self._sender}") for number, _, _ in wrong)
+        for number, _, _ in due - got:
+            yield Finding(f"copy {self._fate('second', number)}", f"message {number} from {self._sender}")
+        for number, _, _ in got - due:
+            yield Finding("copy twice or damaged", f"message {number} from {self._sender}")
         notices = Counter((event["as"], event["sequence"]) for event in self._events("notice", self._recipient))
         if sent and set(notices.values()) != {1}:
             yield Finding("notices twice or never", f"from {self._sender}: {notices.most_common(3)}")
@@ -116,8 +119,10 @@ class Direction:
         sent = self._events("attach", self._sender)
         due = Counter((device, *facts(event)) for event in sent for device in ("first", "second"))
         got = Counter((event["device"], *facts(event)) for event in self._events("download", self._recipient))
-        for kind, wrong in (("attachment lost", due - got), ("attachment twice or damaged", got - due)):
-            yield from (Finding(kind, f"{name} from {self._sender}, {device} device") for device, name, _, _ in wrong)
+        for device, name, _, _ in due - got:
+            yield Finding(f"attachment {self._fate(device, name)}", f"{name} from {self._sender}, {device} device")
+        for device, name, _, _ in got - due:
+            yield Finding("attachment twice or damaged", f"{name} from {self._sender}, {device} device")
 
     def summary(self) -> str:
         files = [number for number in self._stored if self._is_file(number)]
@@ -130,6 +135,20 @@ class Direction:
             f"among them {len(files)} files ({interrupted} across a change of node); {reconnects} reconnects; "
             f"{copies} copies for the group, {fetched} attachments and {notices} notices arrived"
         )
+
+    def _fate(self, device: str, item: int | str) -> str:
+        """Says why a device lacks the message of this number, or the attachment of this name."""
+        found, gone, visits = (
+            [event for event in self._events(kind, self._recipient) if event["device"] == device]
+            for kind in ("found", "gone", "read-to-end")
+        )
+        stored = [event["t"] for event in self._events("stored-for-group", self._sender) if event["item"] == item]
+        if device == "first" and isinstance(item, int):
+            stored = [self._stored[item]["t"]]
+        # The time of a visit is that of its beginning.
+        was_read = any(time < visit["t"] for time in stored for visit in visits)
+        was_found, is_gone = (any(event["item"] == item for event in events) for events in (found, gone))
+        return "lost" if is_gone or (was_read and not was_found) else "could not be read in time"
 
     def _judge_overtaking(self, number: int, overtakers: list[int]) -> Finding:
         """Each message that came too early needs the excuse: it went to another node, and this one was out of reach."""

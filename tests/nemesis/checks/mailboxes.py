@@ -4,6 +4,7 @@ import math
 from collections import defaultdict
 from typing import NamedTuple
 
+from tests.nemesis.checks.admissions import admission
 from tests.nemesis.checks.ownership import Ownership
 from tests.nemesis.checks.run import Finding, Run
 from tests.nemesis.history import group_by
@@ -51,6 +52,7 @@ class Blobs:
         self._purges = purges_by_mailbox(run)
         self._ownership = Ownership(run) if run.is_federation else None
         self._connected_to_the_end = {event["box"]: event["opened"] for event in run.of["close"] if event["is_last"]}
+        self._read_to_end = group_by("box", run.of["read-to-end"])
         self._first_delivery = {}
         self._on_connection = set()
         # For each mailbox and connection of a sender, the latest send that has been delivered.
@@ -142,11 +144,18 @@ class Blobs:
         stored, delivery = self.stored[blob], self._first_delivery.get(blob)
         text = f"{blob} of {stored['box']}, stored at {stored['node']} at {stored['t']:.2f}"
         if not delivery:
-            yield from self._check_missing(stored, text)
+            yield from (self._if_read(stored, finding) for finding in self._check_missing(stored, text))
         elif stored["box"].startswith("stay"):
             yield from self._check_promptness(stored, delivery, text)
         elif delivery["t"] > self._run.second_last_visit:
-            yield Finding("blob missing at a visit", text)
+            yield self._if_read(stored, Finding("blob missing at a visit", text), self._run.second_last_visit)
+
+    def _if_read(self, stored, finding, till=math.inf):
+        """A blob is known to be missing only if a final visit before `till` has read its mailbox to the end."""
+        was_read = any(stored["t"] < visit["opened"] < till for visit in self._read_to_end[stored["box"]])
+        if was_read or admission(self._run, finding):
+            return finding
+        return Finding("stored blob could not be read in time", finding.text)
 
     def _check_missing(self, stored, text):
         """A purge may take whatever was sent before its answer, and a wipe whatever may have been on that disk."""

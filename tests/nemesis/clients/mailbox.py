@@ -20,6 +20,8 @@ class MailboxClient(WebSocket):
         super().__init__(node, "/", min(seconds, 5))
         self.name = key.public.hex() if key else name or new_name()
         self.blobs = []
+        # Only a client that asks for `answers` is told that all stores have delivered all they had.
+        self.has_whole_backlog = False
         self._write("Handshake", client_id=self.name, **(_proof(key) if key else {}), **handshake)
         self.is_greeted = self._wait_for_type("HandshakeAck", seconds) is not None
 
@@ -79,6 +81,8 @@ class MailboxClient(WebSocket):
             payload = frame["payload"]
             if payload["type"] == "EncryptedUpdate":
                 self.received(frame["message_id"], bytes(payload["ciphertext"]).decode("latin-1"))
+            elif payload["type"] == "CaughtUp":
+                self.has_whole_backlog = payload["complete"]
             if is_wanted(payload):
                 return payload
         return None

@@ -10,7 +10,7 @@ import sys
 import threading
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -27,6 +27,8 @@ UNFIT_FAULTS = {"wipe", "leave", "rebuild", "restore"}
 FILE_BYTES = 20_000_000
 START_SECONDS = 60
 STOP_SECONDS = 20
+# `fetchWaiting` ends within this time.
+VISIT_SECONDS = 26
 # After the healing, the run stops waiting when no message was stored or has arrived for so long.
 STALL_SECONDS = 90
 
@@ -46,6 +48,7 @@ class Clients:
         self._testbed = testbed
         self._history = testbed.history
         self._traffic = traffic
+        self._has_stalled = False
         self._nodes = {node.url: node for node in testbed.nodes}
 
     def start(self, cleanup: ExitStack) -> None:
@@ -73,6 +76,7 @@ class Clients:
         """Waits for the last message, and then for empty mailboxes, after which no duplicate can come."""
         while (left := self._outstanding()) > 0:
             if not comes_true(lambda: self._outstanding() < left, STALL_SECONDS):
+                self._has_stalled = True
                 return
         self._history.say("all messages have arrived")
         if not comes_true(lambda: set(self._blobs().values()) == {0}, STALL_SECONDS):
@@ -98,7 +102,10 @@ class Clients:
 
     @contextmanager
     def _running(self, name: str, plan: str) -> Iterator[None]:
-        """A program ends when its input is closed, so it does not outlive this process."""
+        """A program ends when its input is closed, so it does not outlive this process.
+
+        If that input is "stalled", it first visits its mailboxes, to tell lost messages from late ones.
+        """
         process = subprocess.Popen([*COMMANDS[name], plan], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         assert process.stdin
         reader = threading.Thread(target=self._record, args=(name, process.stdout), daemon=True)
@@ -106,8 +113,9 @@ class Clients:
         try:
             yield
         finally:
-            process.stdin.close()
-            if not comes_true(lambda: process.poll() is not None, STOP_SECONDS):
+            with suppress(BrokenPipeError), process.stdin:
+                process.stdin.write("stalled" if self._has_stalled else "")
+            if not comes_true(lambda: process.poll() is not None, STOP_SECONDS + VISIT_SECONDS * self._has_stalled):
                 process.kill()
             if code := process.wait():
                 self._history.trouble("a client crashed or did not close", f"{name}: exit code {code}")

@@ -198,10 +198,12 @@ class MailboxLoad:
     def _last_visit(self, node, box, due):
         is_contested = self._testbed.is_federation and box.has_token
         try:
-            with Reader(self._history, node, box, seconds=20, is_contested=is_contested) as reader:
+            with Reader(self._history, node, box, seconds=20, is_contested=is_contested, answers=True) as reader:
                 reader.read_until_it_has(due, 12)
                 reader.read(2)
                 reader.acknowledge_all(30)
+                if reader.has_whole_backlog:
+                    reader.note("read-to-end")
         except NotOwnerError:
             # The history has the refusal already.
             pass

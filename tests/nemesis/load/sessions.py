@@ -57,14 +57,15 @@ class Reader(MailboxClient):
     The answer to the handshake is recorded for a second key, and for an owner whose name `is_contested`.
     """
 
-    def __init__(self, history, node, box, role="owner", seconds=4, second_key=None, is_contested=False):
+    def __init__(self, history, node, box, role="owner", seconds=4, second_key=None, is_contested=False, answers=False):
         self._history, self._box = history, box
         self._members = {"box": box.label, "session": unique_number(), "node": node.name, "role": role}
         key, opened = box.key if role == "owner" else second_key, history.now()
         self._members |= {"opened": opened, "has_key": key is not None}
         names = {"routing_token": box.name} if second_key else box.names
         claim = "squat" if second_key else "register" if is_contested else None
-        super().__init__(node, key=key, seconds=seconds, **names, **({"features": ["answers"]} if claim else {}))
+        features = {"features": ["answers"]} if claim or answers else {}
+        super().__init__(node, key=key, seconds=seconds, **names, **features)
         said = claim and note_claim(history, claim, self, box, opened)
         if not self.is_greeted:
             self.close()

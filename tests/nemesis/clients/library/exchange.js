@@ -1,6 +1,6 @@
 // One side of an exchange, for Node and browsers: it sends by a plan, and reports all that the library tells it.
 
-import { connect, Identity } from "../../../../clients/js/dist/index.js";
+import { connect, fetchWaiting, Identity } from "../../../../clients/js/dist/index.js";
 
 /**
  * @typedef {object} Plan
@@ -84,6 +84,7 @@ export function exchange(plan, store, print) {
     const [first, other] = await client.sendToMany(group, data, options);
     note("stored", { number, url: (await first.result).url });
     await other.result;
+    note("stored-for-group", { item: number });
   }
 
   /** @param {string} device @param {import("../../../../clients/js/dist/index.js").AttachmentMessage} message */
@@ -93,7 +94,12 @@ export function exchange(plan, store, print) {
       await attachment.release();
       note("download", { device, from, name: attachment.name, ...(await describe(data)) });
     }
-    download().catch((error) => note("error", { what: String(error) }));
+    const subject = { device, item: attachment.name };
+    note("found", subject);
+    download().catch((error) => {
+      if (error.reason === "not_found") note("gone", subject);
+      note("error", { what: String(error) });
+    });
   }
 
   /** Sends the group an attachment beside each file. @param {number} number */
@@ -102,6 +108,7 @@ export function exchange(plan, store, print) {
     note("attach", { from: identity.id, name, ...(await describe(data)) });
     const { copies } = await client.sendAttachment(group, new Blob([data]), { name, onWaiting() {} });
     await Promise.all(copies.map(({ result }) => result));
+    note("stored-for-group", { item: name });
   }
 
   /** @param {typeof NOTICE} options */
@@ -124,8 +131,28 @@ export function exchange(plan, store, print) {
     }
   }
 
+  /** Reports what a mailbox still holds, which is too late to count. @param {string} device @param {Identity} owner */
+  async function visit(device, owner) {
+    const wall = wallSeconds();
+    const { complete } = await fetchWaiting({
+      urls: plan.urls,
+      identity: owner,
+      store,
+      onMessage: async ({ data }) => data.length > 0 && note("found", { device, item: (await describe(data)).number }),
+      onAttachment: ({ attachment }) => note("found", { device, item: attachment.name }),
+      onState() {},
+    });
+    if (complete) note("read-to-end", { device, wall });
+  }
+
+  /** @param {boolean} hasStalled */
+  async function close(hasStalled) {
+    await Promise.all([client.close(), second.close()]);
+    if (hasStalled) await Promise.all([visit("first", identity), visit("second", secondDevice(plan.secret))]);
+  }
+
   sendAll().catch((error) => note("error", { what: String(error) }));
-  return { close: () => Promise.all([client.close(), second.close()]) };
+  return { close };
 }
 
 /** @param {string} secret */

@@ -2,10 +2,10 @@
 //
 // usage: in-node.js PLAN
 
-import { once } from "node:events";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { text } from "node:stream/consumers";
 import { fileStore } from "../../../../clients/js/dist/stores/files.js";
 import { exchange } from "./exchange.js";
 
@@ -13,5 +13,4 @@ const folder = mkdtempSync(join(tmpdir(), "waystation-nemesis-client-"));
 process.on("exit", () => rmSync(folder, { recursive: true }));
 
 const client = exchange(JSON.parse(process.argv[2]), fileStore(folder), console.log);
-await once(process.stdin.resume(), "end");
-await client.close();
+await client.close((await text(process.stdin)) === "stalled");

@@ -27,9 +27,9 @@ def main() -> None:
         page.evaluate(START, json.loads(sys.argv[1]))
         is_over = False
         while not is_over:
-            is_over = bool(select.select([sys.stdin], [], [], POLL_SECONDS)[0])
+            if is_over := bool(select.select([sys.stdin], [], [], POLL_SECONDS)[0]):
+                page.evaluate("(hasStalled) => client.close(hasStalled)", sys.stdin.read() == "stalled")
             print(page.evaluate("lines.splice(0).join('')"), end="", flush=True)
-        page.evaluate("client.close()")
     if uncaught:
         sys.exit(f"the page has uncaught errors: {uncaught}")
 
