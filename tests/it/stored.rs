@@ -1,6 +1,8 @@
 //! A data directory or a database that a released version wrote opens whole, and the directory moves whole into a
 //! database: see `tests/stored/README.md`.
 
+mod features; // attachments, refusals, released names, erasures, admissions and archives
+
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -19,6 +21,7 @@ use crate::postgres::database::Database;
 use crate::support::admin::admin;
 use crate::support::mailbox::{proof_by, with};
 use crate::support::postgres::Server;
+use crate::support::release::released;
 use crate::support::vault::registration_by;
 use crate::support::{LONG_TIMEOUT, TestMailbox, TestNode, TestVault, get, on_disk, until_async};
 
@@ -49,7 +52,8 @@ async fn the_data_of_every_released_format_moves_into_a_database() {
 async fn the_database_of_every_release_can_be_read() {
     for folder in folders_with(DUMP) {
         let (expected, data) = (expected_in(&folder), TempDir::new().unwrap());
-        let server = block_in_place(|| load_dump(&folder, expected["made"].as_u64().unwrap()));
+        let server = block_in_place(|| load_dump(&folder.join(DUMP)));
+        block_in_place(|| renew(&server, expected["made"].as_u64().unwrap()));
         let url = server.url();
         let backend = [("RELAY_STORAGE_BACKEND", "postgres"), ("RELAY_POSTGRES_URL", &url)];
         let node = start(data.path(), &backend).await;
@@ -82,7 +86,7 @@ async fn the_database_of_every_release_can_be_read() {
 async fn open(folder: &Path, backend: &[(&str, &str)]) {
     let expected = expected_in(folder);
     let tombstones_end = expiry_of_tombstones(folder, &expected).await;
-    let copy = unpack(folder);
+    let copy = unpack(&folder.join(DATA));
     let node = start(&copy.path().join("data"), backend).await;
 
     assert_eq!(get(node.public, "/pubkey").await.text, expected["pubkey"]);
@@ -100,7 +104,7 @@ async fn open(folder: &Path, backend: &[(&str, &str)]) {
 
 /// Returns when the first tombstone expires. The store is asked as of 1970, so it must have all however old they are.
 async fn expiry_of_tombstones(folder: &Path, expected: &Value) -> Millis {
-    let copy = unpack(folder);
+    let copy = unpack(&folder.join(DATA));
     let store = RocksStore::open(&copy.path().join("data/store")).unwrap();
     let mut tombstones = store.tombstones(None, 100, Moment { now: Millis(0), horizon: Millis(0) }).await.unwrap();
     tombstones.retain(|(mailbox, ..)| *mailbox == MailboxKey::blobs(text(&expected["done"][0])));
@@ -108,17 +112,19 @@ async fn expiry_of_tombstones(folder: &Path, expected: &Value) -> Millis {
     tombstones.iter().map(|(.., expires)| *expires).min().unwrap()
 }
 
-/// Starts a server with the dump. Its tombstones and records get the lifetime that they had when it was `made`.
-fn load_dump(folder: &Path, made: u64) -> Server {
-    let dump = Command::new("gzip").arg("-dc").arg(folder.join(DUMP)).output().unwrap();
-    assert!(dump.status.success());
+/// Starts a server with the dump.
+fn load_dump(dump: &Path) -> Server {
     let server = Server::start(&[]);
-    server.load(&String::from_utf8(dump.stdout).unwrap());
+    server.load(&String::from_utf8(unzip(dump)).unwrap());
+    server
+}
+
+/// Gives tombstones and records the lifetime that they had when the dump was `made`.
+fn renew(server: &Server, made: u64) {
     let age = now().since(Millis(made * 1000)).as_millis();
     for table in ["tombstones", "records"] {
         server.sql(&format!("UPDATE waystation.{table} SET expires = expires + {age}"));
     }
-    server
 }
 
 /// Returns the id of their sender.
@@ -217,6 +223,12 @@ async fn start(data: &Path, backend: &[(&str, &str)]) -> TestNode {
     TestNode::named("released-node", "released", "", &[&on_disk(data)[..], &[FOR_EVER], backend].concat()).await
 }
 
+/// Whether the released binary reports a version before this one.
+pub fn is_release_before(version: [u32; 3]) -> bool {
+    let printed = String::from_utf8(Command::new(released()).arg("--version").output().unwrap().stdout).unwrap();
+    printed.trim().split([' ', '.', '-']).skip(1).take(3).map(|number| number.parse::<u32>().unwrap()).lt(version)
+}
+
 /// The folders in `tests/stored` that have this file.
 pub fn folders_with(file: &str) -> Vec<PathBuf> {
     let entries = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stored").read_dir().unwrap();
@@ -225,9 +237,15 @@ pub fn folders_with(file: &str) -> Vec<PathBuf> {
     folders
 }
 
-fn unpack(folder: &Path) -> TempDir {
+fn unzip(file: &Path) -> Vec<u8> {
+    let output = Command::new("gzip").arg("-dc").arg(file).output().unwrap();
+    assert!(output.status.success());
+    output.stdout
+}
+
+fn unpack(archive: &Path) -> TempDir {
     let copy = TempDir::new().unwrap();
-    let unpacked = Command::new("tar").arg("-xzf").arg(folder.join(DATA)).arg("-C").arg(copy.path()).status();
+    let unpacked = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(copy.path()).status();
     assert!(unpacked.unwrap().success());
     copy
 }
