@@ -1,18 +1,16 @@
 #!/usr/bin/env bash
-# Test the JavaScript library beside its last and its first release, at nodes of the last release and of this version.
+# Test the JavaScript library beside each of its releases, at nodes of the last release and of this version.
 #
 # usage: [BINARY=FILE] client-upgrade.sh
 #   BINARY   the waystation of this version [default: the one that was built last]
 set -euo pipefail
 
 cd "$(dirname "$0")/.."
-# `make client-upgrade` has set these paths already.
-[ -n "${WAYSTATION_CACHE:-}" ] || exec scripts/prepare.sh --only-paths "$PWD/scripts/client-upgrade.sh"
 
-# The commits of 0.3.0 and 0.2.1.
-LIBRARIES=(528f6e81 df1c1a0a)
+# The commits of 0.4.0, 0.3.0 and 0.2.1.
+LIBRARIES=(d780ed68 528f6e81 df1c1a0a)
 
-BINARY=$(realpath "$(scripts/tools/binary.sh "$CARGO_TARGET_DIR")")
+BINARY=$(realpath "$(scripts/tools/binary.sh)")
 WAYSTATION_RELEASED=$(scripts/with-release.sh --print)
 export BINARY WAYSTATION_RELEASED
 work=$(mktemp -d -t waystation-library-XXXXXX)

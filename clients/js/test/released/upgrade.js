@@ -1,8 +1,9 @@
 /** This library and these commands beside released ones, at a released node and at a new one: `make client-upgrade`. */
 
 import assert from "node:assert/strict";
-import { execFile } from "node:child_process";
+import { execFile, execFileSync } from "node:child_process";
 import { randomBytes } from "node:crypto";
+import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { buffer } from "node:stream/consumers";
 import { test } from "node:test";
@@ -20,6 +21,11 @@ const FIRST_FEATURES = ["answers", "raw"];
 const { BINARY, RELEASED_LIBRARY, WAYSTATION_RELEASED } = process.env;
 assert.ok(RELEASED_LIBRARY && WAYSTATION_RELEASED, "run this with: make client-upgrade");
 const released = await import(`${RELEASED_LIBRARY}/dist/index.js`);
+
+// Attachments came with 0.4.0.
+const hasAttachments = (version) => !/^(waystation )?0\.[123]\./.test(version);
+const libraryHasAttachments = hasAttachments(JSON.parse(readFileSync(`${RELEASED_LIBRARY}/package.json`)).version);
+const binaryHasAttachments = hasAttachments(String(execFileSync(WAYSTATION_RELEASED, ["--version"])));
 
 for (const [name, binary] of [["released", WAYSTATION_RELEASED], ["new", BINARY]]) {
   test(`both libraries exchange messages and files at a ${name} node`, async (t) => {
@@ -53,6 +59,19 @@ for (const [name, binary] of [["released", WAYSTATION_RELEASED], ["new", BINARY]
     await bot.run(["receive", "--exec", "tr a-z A-Z", "--reply"]);
     assert.deepEqual([await asker.run(["receive"]), (await libraries[1].texts(3))[2]], ["QUESTION", "QUESTION"]);
   });
+
+  if (libraryHasAttachments && (binaryHasAttachments || binary === BINARY)) {
+    test(`both libraries exchange attachments at a ${name} node`, async (t) => {
+      const node = await startNode(t, {}, binary);
+      const users = [current, released].map((library) => startReader(t, node, { library }));
+      for (const [from, to] of [users, users.toReversed()]) {
+        const file = randomBytes(2_000_000);
+        await from.sendAttachment([to.id], new Blob([file]));
+        assert.deepEqual(await buffer((await to.received(1))[0].attachment.stream()), file);
+      }
+      assert.deepEqual(users.flatMap(({ errors }) => errors), []);
+    });
+  }
 }
 
 /** The commands of a binary, with a key of their own. */
@@ -67,7 +86,7 @@ async function commandOf(binary, node) {
 }
 
 // The library of 0.2.1, which had no groups either, deletes every blob of format 2.
-if ("fingerprint" in released) {
+if ("fingerprint" in released && !libraryHasAttachments) {
   test("the released library leaves a pointer at the relay for its upgrade, and gets the later messages", async (t) => {
     const [node, store] = [await startNode(t), fileStore(newDirectory())];
     const [alice, old] = [startUser(t, node), startUser(t, node, { library: released, store })];
@@ -76,7 +95,8 @@ if ("fingerprint" in released) {
     await alice.sendAttachment([old.id, command.id], new Blob(["file"]));
     await alice.sendToMany([old.id, command.id], "1");
     assert.deepEqual([await old.texts(2), old.errors], [numbers(2), ["later_format"]]);
-    assert.equal(await command.run(["receive", "--count", "2"]), "01");
+    const readable = binaryHasAttachments ? ["0", "file", "1"] : ["0", "1"];
+    assert.equal(await command.run(["receive", "--count", String(readable.length)]), readable.join(""));
     await old.close();
     const upgraded = startReader(t, node, { identity: current.Identity.fromSecret(old.identity.secret), store });
     assert.equal(String(await buffer((await upgraded.received(1))[0].attachment.stream())), "file");
@@ -84,8 +104,9 @@ if ("fingerprint" in released) {
 }
 
 test("in a mixed cluster, attachments use the new node, and wait while a client knows only the old", async (t) => {
-  const old = await startNode(t, {}, WAYSTATION_RELEASED);
-  const [both, bob] = [[old, await startNode(t, { RELAY_CLUSTER_SEEDS: old.gossip })], startReader(t, old)];
+  const real = await startNode(t, {}, WAYSTATION_RELEASED);
+  const old = binaryHasAttachments ? await startWithFeatures(t, real, FIRST_FEATURES) : real;
+  const [both, bob] = [[old, await startNode(t, { RELAY_CLUSTER_SEEDS: real.gossip })], startReader(t, old)];
   await assert.rejects(bob.sendAttachment([bob.id], new Blob([])), { reason: "unsupported" });
   const alice = startUser(t, both);
   await alice.sendAttachment([bob.id], new Blob(["file"]));
