@@ -1,5 +1,5 @@
 //! A program that embeds a node still compiles: this file names all that `cli`, `config` and `node` offered in the
-//! releases 0.1.0 and 0.1.1. A release adds to it, and nothing is taken out.
+//! releases up to 0.4.0. A release adds to it, and nothing is taken out.
 //!
 //! `_` stands for a type of an internal module, which may change.
 
@@ -46,7 +46,8 @@ fields! {
     FederationConfig {
         enabled: bool, peers: Vec<PeerUrl>, relay_id: Option<_>, listen: SocketAddr, proof: FederationAuth,
         secondary_secret: Option<Secret>, public_url: Option<String>, peer_timeout: Duration,
-        capacity_interval: Duration, offload_threshold: f64, offload_refuse: f64,
+        capacity_interval: Duration, offload_threshold: f64, offload_refuse: f64, callers: Vec<String>,
+        websocket: Option<bool>, operator_secret: Option<Secret>,
     }
     Config {
         listen: SocketAddr, data_dir: PathBuf, storage: StorageBackend, rocksdb: RocksConfig, log: LogConfig,
@@ -56,9 +57,14 @@ fields! {
         p2p: P2pConfig, gif: GifConfig, turn: TurnConfig, noise: NoiseConfig, cluster: ClusterConfig,
         federation: FederationConfig, sources: Sources, origins: BTreeMap<&'static str, Origin>,
         shown: BTreeMap<&'static str, RedactedValue>, unknown_variables: Vec<String>, notes: Vec<String>,
+        services: ServiceSet, tls: Option<TlsConfig>, postgres: Option<PostgresConfig>,
+        compaction_interval: Option<Duration>, admin_roles: Option<_>, fair_sharing: bool, overload_control: bool,
+        federation_catch_up: bool, max_attachment_bytes: u64, memory: MemoryConfig, auth: Option<AuthConfig>,
+        drain_delay: Duration, kubernetes: KubernetesConfig, proxy_protocol: _, web_push: WebPushConfig,
+        p2p_key: Option<_>, reservation_peers: ReservationPeers,
     }
     Origin { layer: LayerKind, name: String }
-    PeerUrl { address: String, tls: bool }
+    PeerUrl { address: String, tls: bool, path: Option<String> }
     RedactedValue { text: String, hidden: bool }
     Setting {
         name: &'static str, kind: Kind, default: Option<&'static str>, doc: &'static str, aliases: &'static [Alias],
@@ -82,7 +88,7 @@ fields! {
     MailboxConfig {
         rate: NonZeroU32, recovery_rate: NonZeroU32, max_blobs: Option<u64>, max_bytes: Option<u64>,
         max_device_messages: Option<u64>, sender_share: f64, total_bytes: u64, ttl: Duration,
-        cleanup_interval: Duration, dedup_memory: Duration,
+        cleanup_interval: Duration, dedup_memory: Duration, require_proof: bool,
     }
     NoiseConfig { key: Option<_>, required: bool }
     RocksConfig { cache_bytes: usize, write_buffer_bytes: usize, reserve_bytes: u64 }
@@ -101,7 +107,9 @@ fields! {
         ports: RangeInclusive<u16>, listen: Option<[Option<IpAddr>; 2]>, public: Option<[Option<IpAddr>; 2]>,
         tls: Option<(u16, _)>, allowed_peers: Vec<IpNet>, denied_peers: Vec<IpNet>, link: SocketAddr, realm: String,
         allocations: usize, user_allocations: usize, address_allocations: usize, address_rate: NonZeroU32,
-        user_rate: Option<NonZeroU32>,
+        user_rate: Option<NonZeroU32>, public_name: Option<String>, inside: [Option<IpAddr>; 2],
+        fixed_user_allocations: usize, secondary_secret: Option<Secret>, users: Option<_>, allowed_ranges: Vec<_>,
+        denied_ranges: Vec<_>,
     }
     VaultConfig {
         rate: NonZeroU32, reconnect_grace: Duration, session_mode: bool, max_pending: usize, records_bytes: usize,
@@ -113,13 +121,36 @@ fields! {
     }
     TurnConfig {
         enabled: bool, secret: Option<Secret>, host: Option<String>, is_host_fixed: bool, udp_port: u16, tcp_port: u16,
-        credentials_life: Duration, server: Option<TurnServerConfig>,
+        credentials_life: Duration, server: Option<TurnServerConfig>, p2p_credentials: bool,
     }
     Node {
         public: SocketAddr, admin: SocketAddr, figures: Option<SocketAddr>, cluster: _, membership: _, metrics: Arc<_>,
         vault: _, mailbox: _, p2p: Option<_>, turn: Option<_>, federation: Option<_>, federated: Option<SocketAddr>,
-        cut: _,
+        cut: _, tls: Option<SocketAddr>,
     }
+    AuthConfig {
+        secret: Option<Secret>, secondary_secret: Option<Secret>, jwks: Option<JwksSource>, audience: Option<String>,
+        audience_claims: Vec<String>, issuer: Option<String>, discovery: bool, http_networks: Vec<IpNet>,
+        services: ServiceSet, subject_max_connections: usize, subject_rate: NonZeroU32,
+        subject_message_rate: NonZeroU32, subject_max_bytes: Option<u64>,
+    }
+    AdminGrant { name: String, token: Option<[u8; 32]>, is_operator: bool }
+    PostgresConfig { url: PostgresUrl, schema: String, connections: usize }
+    ReservationPeers { file: Option<_> }
+    TlsConfig {
+        listen: Option<SocketAddr>, public_host: Option<String>, public_port: Option<u16>,
+        certificates: CertificateSource,
+    }
+    AcmeConfig {
+        names: Vec<String>, directory: String, email: Option<String>, challenges: Vec<AcmeChallenge>,
+        external_account: Option<(String, Secret)>,
+    }
+    WebPushConfig {
+        contact: Option<String>, key: Option<Arc<_>>, allowed_networks: Vec<IpNet>, proxy_hosts: Vec<String>,
+        delay: Duration, rate: NonZeroU32, subscription_ttl: Duration,
+    }
+    MemoryConfig { total_bytes: Option<usize>, transit_bytes: Option<usize> }
+    KubernetesConfig { account_dir: Option<PathBuf>, evacuation_timeout: Duration }
 }
 
 variants! {
@@ -129,10 +160,11 @@ variants! {
         NotToml { path: _, reason: _ }, UnknownKey { key: _, path: _ }, UnknownGuard { name: _, meant: _ },
         Merge { reason: _ }, QueueTooSmall { queue: _, margin: _, least: _ }, SameAddress { one: _, other: _ },
         TwoSecrets { direct: _, file: _ }, SecondaryAlone { secondary: _, first: _ },
-        FederationNeedsProof { setting: _ }, HalfFederationTls,
-        FederationContradiction { one: _, other: _, reason: _ }, PinsWithoutTls, OffloadRatios,
-        NamedFile { setting: _, path: _, reason: _ }, NeedsSecret { setting: _ }, NeedsAdminProof, HalfAdminTls,
-        HalfTurnTls, TurnPortRange, NeedsTurnHost, NeedsAdvertiseHost { setting: _ },
+        FederationNeedsProof { setting: _ }, HalfFederationTls, FederationContradiction { one: _, other: _, reason: _ },
+        PinsWithoutTls, OffloadRatios, NamedFile { setting: _, path: _, reason: _ }, NeedsSecret { setting: _ },
+        NeedsAdminProof, HalfAdminTls, HalfTurnTls, TurnPortRange, NeedsTurnHost, NeedsAdvertiseHost { setting: _ },
+        NoTransport { address: _, reason: _ }, ServiceSwitchedOff { service: _, switch: _, origin: _ },
+        JwksWithoutAudience, ClaimsWithoutKeys,
     }
     FederationAuth { Nothing, Insecure, Secret(_), Certificates { tls: _, pins: _ } }
     Reach { Loopback, WithoutTls, Everywhere }
@@ -143,14 +175,20 @@ variants! {
     Kind {
         Integer { min: _, max: _, unit: _ }, Ratio, Boolean, Choice { accepted: _, replaced: _ }, Address, Path, Name,
         Host, Ips, PublicIps, LogFilter, Url, Networks, Header, Origins, Seeds, Peers, Pins, Multiaddrs, PeerIds,
-        Topics, ClientUrl, Secret, Token, NoiseKey,
+        Topics, ClientUrl, Secret, Token, NoiseKey, Domains, HostAndPort, Email, ProxiedPorts, Services, PostgresUrl,
+        Schema, PeerKey, Text, PathOrUrl, SigningSecret, TokenServices, Contact, VapidKey, Texts,
     }
     Unit { Count, PerMinute, Bytes, Seconds, Milliseconds }
     OtlpProtocol { Grpc, Http }
     StartError {
         Listen { setting: _, address: _, source: _ }, Identity(_), Noise(_), Store(_), Secret(_), Names(_), Tls(_),
-        Membership(_), Push(_), P2p(_), Address(_),
+        Membership(_), Push(_), P2p(_), Address(_), DataDir(_), KeyServer(_), Acme(_), Turn(_),
     }
+    JwksSource { File(_), Url(_), Discovery(_) }
+    Service { Vault, Mailbox, P2p, Turn }
+    TurnPassword { Text(_), Key(_) }
+    CertificateSource { Files(_), Acme(_) }
+    AcmeChallenge { TlsAlpn, Http }
 }
 
 type Environment = BTreeMap<String, OsString>;
@@ -173,6 +211,15 @@ const _: fn(&PeerUrl) -> &str = PeerUrl::host;
 const _: fn(Reach, &PeerUrl) -> bool = Reach::allows;
 const _: fn(&FederationAuth) -> Reach = FederationAuth::reach;
 const _: fn(&Pins) -> usize = Pins::len;
+const _: &[Service] = &Service::ALL;
+const _: fn(Service) -> &'static str = Service::name;
+const _: fn(fn(Service) -> bool) -> ServiceSet = ServiceSet::of;
+const _: fn(ServiceSet, Service) -> bool = ServiceSet::has;
+const _: fn(&ReservationPeers, &PeerId) -> bool = ReservationPeers::allows;
+const _: for<'a> fn(&'a TurnUsers, &str) -> Option<&'a TurnPassword> = TurnUsers::password;
+const _: fn(AcmeChallenge) -> &'static str = AcmeChallenge::name;
+const _: fn(&PostgresUrl) -> bool = |url| url.file().is_some();
+const _: fn(PostgresUrlError) -> Box<dyn Error> = Box::from;
 
 // These are the names of 0.1.0.
 const _: fn(FederationProof) -> FederationAuth = std::convert::identity;
@@ -180,7 +227,7 @@ const _: fn(Shown) -> RedactedValue = std::convert::identity;
 
 const _: fn() -> &'static [&'static Setting] = || table::SETTINGS;
 const _: fn(&str) -> Option<&'static str> = table::nearest;
-const _: [fn() -> String; 2] = [table::help, table::markdown];
+const _: [fn() -> String; 3] = [table::help, table::markdown, table::grouped_markdown];
 const _: Setting = Setting::new("RELAY_NAME", Kind::integer(0, 1, Unit::Count), "Help")
     .or("0")
     .aliases(&[Alias::whole("WHOLE"), Alias::host("HOST"), Alias::port("PORT")])
@@ -192,6 +239,8 @@ const _: fn(&Kind) -> bool = Kind::is_list;
 const _: fn(&Kind, &str) -> String = Kind::correction;
 
 const _: fn(Config) -> anyhow::Result<()> = |config| futures::executor::block_on(node::serve(config));
+const _: fn(&Node) = |node| futures::executor::block_on(node.drain());
+const _: fn(&Node) = |node| futures::executor::block_on(node.has_left());
 
 #[tokio::test]
 async fn a_program_for_a_released_version_starts_and_stops_nodes() -> Result<(), Box<dyn Error + Send + Sync>> {
