@@ -10,16 +10,14 @@ set -euo pipefail
 NTFY=2.21.0
 
 cd "$(dirname "$0")/.."
-# `make providers` has set these paths already.
-[ -n "${WAYSTATION_CACHE:-}" ] || exec scripts/prepare.sh --only-paths "$PWD/scripts/providers.sh" "$@"
 
 fail() { printf 'providers: %s\n' "$*" >&2; exit 1; }
 
 command -v npm >/dev/null || fail "npm is missing; install Node.js 20.19 or newer, then repeat"
 command -v openssl >/dev/null || deploy/debian/require.sh openssl
-binary=$(scripts/tools/binary.sh "$CARGO_TARGET_DIR")
+binary=$(scripts/tools/binary.sh)
 ntfy=$(scripts/tools/conda.sh ntfy $NTFY)
 make -s library clients/js/test/providers/node_modules/.package-lock.json
 
-BINARY=$(realpath "$binary") PATH=$ntfy:$PATH exec node --test --test-concurrency=2 --test-timeout=1200000 \
+BINARY=$binary PATH=$ntfy:$PATH exec node --test --test-concurrency=2 --test-timeout=1200000 \
     --test-reporter=spec clients/js/test/providers/"${1:-}"*.test.js

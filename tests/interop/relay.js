@@ -1,39 +1,19 @@
-// One Waystation node: the binary in a process of its own, as operators run it.
+// A Waystation node, as libp2p peers see it.
 
-import { spawn } from 'node:child_process'
-import { createInterface } from 'node:readline'
 import { multiaddr } from '@multiformats/multiaddr'
+import { startNode } from '../../clients/js/test/support/node.js'
 import { until, within } from './until.js'
 
-// The number of log lines that are shown when a check fails.
-const MOST_LINES = 200
-
 export class Relay {
-  // Starts `binary` with `settings` as its whole environment; `name` is for messages.
-  constructor (name, binary, settings) {
-    this.name = name
-    this.lines = []
-    this.addresses = []
-    this.process = spawn(binary, ['serve'], { env: settings, stdio: ['ignore', 'pipe', 'pipe'] })
-    // Resolves once the whole log is read.
-    this.ended = new Promise((resolve) => {
-      this.process.once('close', (code, signal) => resolve(signal ?? code))
-      this.process.once('error', (error) => resolve(error.message))
-    })
-    createInterface(this.process.stderr).on('line', (line) => this.#keep(line))
-    this.serves = new Promise((resolve) => {
-      createInterface(this.process.stdout).on('line', (line) => {
-        this.#keep(line)
-        if (this.#readAddress(line)) resolve()
-      })
-    })
-  }
-
-  // Waits until the node serves, and then until it accepts clients.
-  async ready () {
-    const gone = this.ended.then((how) => { throw new Error(`${this.name} ended before it served: ${how}`) })
-    await within(`${this.name} serves`, Promise.race([this.serves, gone]))
-    await until(`${this.name} is ready`, async () => (await fetch(`${this.http}/ready`)).ok)
+  // Starts a node with the default services and store, and waits until it accepts clients. It ends with the test `t`.
+  static async start (t, name, settings) {
+    const own = { RELAY_NODE_ID: name, RELAY_SERVICES: undefined, RELAY_STORAGE_BACKEND: undefined }
+    const node = await within(`${name} serves`, startNode(t, { ...own, ...settings }))
+    const http = `http://127.0.0.1:${node.port}`
+    await withLogs([{ name, ...node }], until(`${name} is ready`, async () =>
+      node.output().includes('Press Ctrl+C') && (await fetch(`${http}/ready`)).ok))
+    const addresses = node.output().match(/(?<=^relay address: )\S+/gm).map((address) => multiaddr(address))
+    return Object.assign(new Relay(), node, { name, http, addresses })
   }
 
   // Reads a metric without labels.
@@ -52,23 +32,13 @@ export class Relay {
   get id () { return this.tcp.getComponents().at(-1).value }
 
   // Asks the node to drain.
-  drain () { this.process.kill('SIGTERM') }
-
-  kill () { this.process.kill('SIGKILL') }
-
-  // Reads the addresses that the node prints. Returns whether this was the last line of them.
-  #readAddress (line) {
-    const [, http] = line.match(/^DCP Relay running on (\S+)/) ?? []
-    const [, address] = line.match(/^relay address: (\S+)/) ?? []
-    if (http) this.http = `http://${http}`
-    if (address) this.addresses.push(multiaddr(address))
-    return line.startsWith('Press Ctrl+C')
-  }
-
-  #keep (line) {
-    this.lines.push(line)
-    if (this.lines.length > MOST_LINES) this.lines.shift()
-  }
+  drain () { this.signal('SIGTERM') }
 }
+
+// Waits for `promise`, and prints the last lines of the nodes if it fails.
+export const withLogs = (relays, promise) => promise.catch((error) => {
+  for (const { name, output } of relays) console.error([`--- ${name}`, ...output().split('\n').slice(-200)].join('\n'))
+  throw error
+})
 
 const has = (address, protocol) => address.getComponents().some(({ name }) => name === protocol)

@@ -1,7 +1,7 @@
 /** The library exchanges messages with `waystation send` and `receive`, over TLS with a token and across two nodes. */
 
 import assert from "node:assert/strict";
-import { execFile, execFileSync } from "node:child_process";
+import { execFile } from "node:child_process";
 import { randomBytes } from "node:crypto";
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -10,6 +10,7 @@ import { test } from "node:test";
 import { promisify } from "node:util";
 import { Identity } from "waystation-client";
 import WebSocket from "ws";
+import { makeCertificate } from "./support/certificate.js";
 import { newDirectory, startNode } from "./support/node.js";
 import { startProxy } from "./support/proxy.js";
 import { ADMISSION, sign } from "./support/tokens.js";
@@ -22,16 +23,8 @@ const TEXT = "Grüße, Bob\n";
 /** Starts two nodes with their blobs on disk. The first is behind a slow proxy, and can be restarted. */
 async function startRelay(t) {
   const cwd = newDirectory();
-  const request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout tls.key -out tls.crt";
-  const name = "-subj /CN=relay -addext subjectAltName=IP:127.0.0.1";
-  execFileSync("openssl", `${request} ${name}`.split(" "), { cwd, stdio: "ignore" });
-  const shared = {
-    ...ADMISSION,
-    RELAY_STORAGE_BACKEND: "rocksdb",
-    RELAY_TLS_CERT: join(cwd, "tls.crt"),
-    RELAY_TLS_KEY: join(cwd, "tls.key"),
-    RELAY_TLS_LISTEN_ADDR: "127.0.0.1:0",
-  };
+  const tls = makeCertificate(cwd, "tls");
+  const shared = { ...ADMISSION, ...tls.settings, RELAY_STORAGE_BACKEND: "rocksdb" };
   const steady = await startNode(t, shared);
   const settings = { ...shared, RELAY_CLUSTER_SEEDS: steady.gossip, RELAY_DATA_DIR: newDirectory() };
   const first = await startNode(t, settings);
@@ -40,11 +33,10 @@ async function startRelay(t) {
   const nodes = [proxy.url.replace("ws:", "wss:"), `wss://127.0.0.1:${steady.tlsPort}`].map((url) => ({ url }));
 
   const token = await sign();
-  const env = { WAYSTATION_TOKEN: token, WAYSTATION_CA_FILE: "tls.crt", WAYSTATION_KEY_FILE: "key" };
-  const ca = readFileSync(shared.RELAY_TLS_CERT);
+  const env = { WAYSTATION_TOKEN: token, WAYSTATION_CA_FILE: "tls.pem", WAYSTATION_KEY_FILE: "key" };
   class TrustingWebSocket extends WebSocket {
     constructor(url) {
-      super(url, { ca });
+      super(url, { ca: tls.cert });
     }
   }
 

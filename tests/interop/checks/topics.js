@@ -13,23 +13,12 @@ import { pubsubPeerDiscovery } from '@libp2p/pubsub-peer-discovery'
 import { createOrbitDB, IPFSAccessController } from '@orbitdb/core'
 import { MemoryBlockstore } from 'blockstore-core'
 import { MemoryDatastore } from 'datastore-core'
-import { Cluster } from '../cluster.js'
 import { startPeer } from '../peer.js'
 import { inTime, until, within } from '../until.js'
 
-const PREFIX = { RELAY_P2P_GOSSIP_TOPICS: '/orbitdb/*' }
-const ADMISSION = { RELAY_AUTH_SERVICES: 'p2p', RELAY_AUTH_SECRET: randomBytes(32).toString('hex') }
+export const PREFIX = { RELAY_P2P_GOSSIP_TOPICS: '/orbitdb/*' }
+export const ADMISSION = { RELAY_AUTH_SERVICES: 'p2p', RELAY_AUTH_SECRET: randomBytes(32).toString('hex') }
 const DISCOVERY = '/orbitdb/peers'
-
-export const topicRuns = [
-  [(binary) => Cluster.start(binary, PREFIX), [
-    ['a prefix: OrbitDB peers at two nodes find each other, and replicate a new database', replicate],
-    ['a prefix: floodsub peers hear each other and a gossipsub peer, which hears them', floodsubHearsAndIsHeard]
-  ]],
-  [(binary) => Cluster.start(binary, { ...PREFIX, ...ADMISSION }), [
-    ['admission: admitted OrbitDB peers replicate, and a stranger gets nothing', strangerGetsNothing]
-  ]]
-]
 
 // A peer that knows no other, and announces itself on a topic under the prefix.
 const startSeeker = () => startPeer({
@@ -48,7 +37,7 @@ function heardBy (peer) {
 const relayFollows = (peer, relay, topic) => until(`${relay.name} subscribes to ${topic}`, () =>
   peer.services.pubsub.getSubscribers(topic).some((id) => id.equals(relay.id)))
 
-async function replicate ({ relays, folder }, beforeDial) {
+export async function replicate ({ relays, folder }, beforeDial) {
   const orbits = await Promise.all(relays.map(async (relay) => {
     const libp2p = await startSeeker()
     // Unlike `createHelia`, this contacts no public gateway or router.
@@ -82,13 +71,13 @@ async function replicate ({ relays, folder }, beforeDial) {
 
 async function admit (peer, relay) {
   const command = ['token', '--subject', `user-at-${relay.name}`]
-  const { stdout } = await promisify(execFile)(relay.process.spawnfile, command, { env: ADMISSION })
+  const { stdout } = await promisify(execFile)(process.env.BINARY, command, { env: ADMISSION })
   const headers = { authorization: `Bearer ${stdout.trim()}` }
   const response = await fetch(`${relay.http}/v1/peers/${peer.peerId}`, { method: 'POST', headers })
   assert.equal(response.status, 200, await response.text())
 }
 
-async function strangerGetsNothing (cluster) {
+export async function strangerGetsNothing (cluster) {
   const stranger = await startSeeker()
   const heard = heardBy(stranger)
   await stranger.dial(cluster.relays[0].tcp, { signal: inTime() })
@@ -99,7 +88,7 @@ async function strangerGetsNothing (cluster) {
   assert.deepEqual(stranger.getMultiaddrs(), [], 'it has no reservation')
 }
 
-async function floodsubHearsAndIsHeard ({ relays }) {
+export async function floodsubHearsAndIsHeard ({ relays }) {
   const topic = '/orbitdb/room'
   const member = async (pubsub, relay) => {
     const peer = await startPeer({ services: { pubsub } })

@@ -10,15 +10,15 @@ import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { text } from "node:stream/consumers";
 import { decrypt } from "http_ece";
+import { makeCertificate } from "../support/certificate.js";
 import { newDirectory } from "../support/node.js";
 import { freePort } from "../support/ports.js";
-import { makeCertificate } from "../support/push-service.js";
 import { until } from "../support/until.js";
 
 /** Returns the `settings` with which a node pushes here, among other things. `options` are those of server.yml. */
 export async function startNtfy(t, options = {}) {
   const directory = newDirectory();
-  makeCertificate(directory);
+  makeCertificate(directory, "push", { issuer: "ca" });
   const authority = join(directory, "ca.pem");
   // ntfy does not say which port it has got for port 0.
   const address = `127.0.0.1:${await freePort()}`;

@@ -9,7 +9,11 @@ import { until } from "./until.js";
 export const HIGH_RATE = { RELAY_RATE_LIMIT: 1_000_000 };
 
 const root = mkdtempSync(join(tmpdir(), "waystation-client-"));
-process.on("exit", () => rmSync(root, { recursive: true, force: true }));
+const children = [];
+process.on("exit", () => {
+  for (const child of children) child.kill("SIGKILL");
+  rmSync(root, { recursive: true, force: true, maxRetries: 3 });
+});
 
 export function newDirectory() {
   return mkdtempSync(join(root, "data-"));
@@ -21,9 +25,10 @@ export async function startNode(t, settings = {}, binary = process.env.BINARY) {
   const env = { RELAY_SERVICES: "mailbox", RELAY_STORAGE_BACKEND: "memory", RELAY_DATA_DIR: newDirectory() };
   for (const port of ["LISTEN", "GRPC", "GOSSIP", "ADMIN"]) env[`RELAY_${port}_ADDR`] = "127.0.0.1:0";
   const child = spawn(binary, ["serve"], { env: { ...env, ...settings } });
-  const exited = once(child, "exit");
+  children.push(child);
+  const ended = once(child, "exit").then(([code, signal]) => signal ?? code);
   const signal = (name) => child.kill(name);
-  const kill = () => signal("SIGKILL") && exited;
+  const kill = () => signal("SIGKILL") && ended;
   t.after(kill);
 
   let [log, printed] = ["", ""];
@@ -40,6 +45,7 @@ export async function startNode(t, settings = {}, binary = process.env.BINARY) {
     assert.equal(response.status, 201, await response.text());
   }
   const multiaddr = () => until(() => /^relay address: (\S+)\n/m.exec(printed)?.[1]);
+  const output = () => printed + log;
   const url = `ws://127.0.0.1:${port}`;
-  return { url, port: Number(port), tlsPort: Number(tlsPort), gossip, multiaddr, signal, kill, post };
+  return { url, port: Number(port), tlsPort: Number(tlsPort), gossip, multiaddr, output, signal, kill, ended, post };
 }

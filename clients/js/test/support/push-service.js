@@ -1,14 +1,13 @@
 /** A push service on loopback (RFC 8030). It checks VAPID (RFC 8292) with jose, which shares no code with the relay. */
 
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
 import { randomUUID } from "node:crypto";
 import { once } from "node:events";
-import { readFileSync } from "node:fs";
 import { createServer } from "node:https";
 import { join } from "node:path";
 import { buffer } from "node:stream/consumers";
 import { jwtVerify } from "jose";
+import { makeCertificate } from "./certificate.js";
 
 const CONTACT = "mailto:operator@example.org";
 const LONGEST_VALIDITY_SECS = 86_400;
@@ -19,7 +18,8 @@ const LONGEST_VALIDITY_SECS = 86_400;
  */
 export async function startPushService(directory, onPush) {
   const keys = new Map();
-  const server = createServer(makeCertificate(directory), async (request, response) => {
+  const { cert, key } = makeCertificate(directory, "push", { issuer: "ca" });
+  const server = createServer({ cert, key }, async (request, response) => {
     const push = { endpoint: origin + request.url, headers: request.headers };
     try {
       push.body = (await buffer(request)).toString("base64url");
@@ -59,17 +59,4 @@ async function verifyVapid(header, key, audience) {
   const { payload } = await jwtVerify(token, publicKey, { algorithms: ["ES256"], audience, subject: CONTACT });
   assert.ok(payload.exp <= Date.now() / 1000 + LONGEST_VALIDITY_SECS, "the token must expire within a day");
   return payload;
-}
-
-/** Writes `push.pem` and `push.key` for 127.0.0.1, and their authority `ca.pem`. */
-export function makeCertificate(directory) {
-  function openssl(name, ...options) {
-    const request = ["req", "-x509", "-newkey", "ed25519", "-noenc", "-subj", `/CN=${name}`];
-    const files = ["-keyout", `${name}.key`, "-out", `${name}.pem`];
-    execFileSync("openssl", [...request, ...files, ...options], { cwd: directory, stdio: "pipe" });
-  }
-  const extensions = ["-addext", "subjectAltName=IP:127.0.0.1", "-addext", "basicConstraints=critical,CA:FALSE"];
-  openssl("ca");
-  openssl("push", "-CA", "ca.pem", "-CAkey", "ca.key", ...extensions);
-  return { cert: readFileSync(join(directory, "push.pem")), key: readFileSync(join(directory, "push.key")) };
 }
