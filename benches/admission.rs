@@ -20,7 +20,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures::{SinkExt, StreamExt, TryStreamExt, stream};
 use serde_json::json;
-use servers::{Server, UNLIMITED_MAILBOXES, free_port, local};
+use servers::{CURRENT, Server, UNLIMITED_MAILBOXES, free_port, local};
 use waystation::bench::mailbox::{ANSWER_TIMEOUT, MailboxLoad};
 use waystation::bench::process::usage;
 use waystation::platform::time::now;
@@ -28,7 +28,6 @@ use waystation::wire::vauchi::handshake::Handshake;
 use waystation::wire::vauchi::incoming::Incoming;
 use waystation::wire::vauchi::payload::ClientPayload;
 
-const BINARY: &str = env!("CARGO_BIN_EXE_waystation");
 const SECRET: &str = "the secret of this benchmark, long enough";
 const AUDIENCE: &str = "bench";
 
@@ -55,8 +54,8 @@ async fn main() -> anyhow::Result<()> {
         ("RELAY_SUBJECT_RATE_LIMIT", "100000000"),
         ("RELAY_WEB_PUSH_CONTACT", "operator@relay.example"),
     ];
-    let base = env::var_os("WAYSTATION_BASE").map_or(BINARY.into(), PathBuf::from);
-    let start = |count| anyhow::Ok([cluster(&base, count, &[])?, cluster(Path::new(BINARY), count, &features)?]);
+    let base = env::var_os("WAYSTATION_BASE").map_or(CURRENT.into(), PathBuf::from);
+    let start = |count| anyhow::Ok([cluster(&base, count, &[])?, cluster(Path::new(CURRENT), count, &features)?]);
 
     for (name, count) in [("a store, one node", 1), ("a store, three nodes", 3)] {
         compare(name, &start(count)?, &[issuer.query("HS256", 0)?], stores).await?;
@@ -73,7 +72,7 @@ async fn main() -> anyhow::Result<()> {
 }
 
 fn cluster(binary: &Path, count: usize, features: &[(&str, &str)]) -> anyhow::Result<Vec<Server>> {
-    let ports: Vec<_> = (0..count).map(|_| free_port()).collect::<Result<_, _>>()?;
+    let ports: Vec<_> = (0..count).map(|_| free_port()).collect();
     let seeds = if count > 1 { local(ports[0]) } else { String::new() };
     let own = [("RELAY_CLUSTER_SEEDS", seeds.as_str()), ("RELAY_SERVICES", "mailbox"), ("RELAY_LOG_LEVEL", "error")];
     let settings = [&UNLIMITED_MAILBOXES[..], &own, features].concat();

@@ -29,7 +29,7 @@ use futures::future::try_join_all;
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
 use peers::Peer;
-use servers::{Server, free_port};
+use servers::{CURRENT, Server, free_port};
 use waystation::bench::process::{require_open_files, usage};
 
 /// The relay has the same allocator.
@@ -78,7 +78,7 @@ async fn main() -> anyhow::Result<()> {
         return peers::stock_relay(arguments.get(at + 1).context("no port")?.parse()?).await;
     }
     require_open_files(4 * IDLE as u64)?;
-    let binaries = env::var_os("CIRCUIT_BENCH_BINARY").unwrap_or_else(|| env!("CARGO_BIN_EXE_waystation").into());
+    let binaries = env::var_os("CIRCUIT_BENCH_BINARY").unwrap_or_else(|| CURRENT.into());
     let binaries: Vec<PathBuf> = env::split_paths(&binaries).map(absolute).collect::<Result<_, _>>()?;
     let chosen = number("CIRCUIT_BENCH_CIRCUITS")?;
     if chosen.is_none() {
@@ -220,14 +220,14 @@ fn name_of(binary: &Path, nodes: &str) -> String {
 }
 
 async fn one_node(binary: &Path) -> anyhow::Result<Side> {
-    let (server, at) = node(binary, "one node", free_port()?, None).await?;
+    let (server, at) = node(binary, "one node", free_port(), None).await?;
     Ok(Side { name: name_of(binary, "one node"), servers: vec![server], source: at.clone(), target: at })
 }
 
 async fn two_nodes(binary: &Path) -> anyhow::Result<Side> {
-    let gossip = free_port()?;
+    let gossip = free_port();
     let (first, target) = node(binary, "the target's node", gossip, None).await?;
-    let (second, source) = node(binary, "the source's node", free_port()?, Some(gossip)).await?;
+    let (second, source) = node(binary, "the source's node", free_port(), Some(gossip)).await?;
     // A circuit from one node to the other fails until they know each other.
     let (one, other) = (Peer::start()?, Peer::start()?);
     other.reserve(&target).await?;
@@ -247,7 +247,7 @@ async fn node(
     gossip: u16,
     seed: Option<u16>,
 ) -> anyhow::Result<(Server, Multiaddr)> {
-    let port = free_port()?;
+    let port = free_port();
     let server = Server::relay_for_peers(binary, name, (gossip, seed), port)?;
     Ok((server, address(port).await?))
 }

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 use database::Database;
 use futures::future::try_join_all;
-use servers::{START_TIMEOUT, Server, UNLIMITED_MAILBOXES, free_port, local};
+use servers::{CURRENT, START_TIMEOUT, Server, UNLIMITED_MAILBOXES, free_port, local};
 use spread::statements::{Counter, Statements};
 use spread::users::{CYCLE, Users};
 
@@ -50,7 +50,7 @@ fn main() -> anyhow::Result<()> {
     }
     let number = |name, default: u32| env::var(name).map_or(Ok(default), |value| value.parse());
     let bench = Bench {
-        relay: env::var_os("DATABASES_BENCH_RELAY").map_or(env!("CARGO_BIN_EXE_waystation").into(), PathBuf::from),
+        relay: env::var_os("DATABASES_BENCH_RELAY").map_or(CURRENT.into(), PathBuf::from),
         rate: number("DATABASES_BENCH_RATE", 50)?,
         length: Duration::from_secs(number("DATABASES_BENCH_SECS", 20)?.into()),
     };
@@ -97,7 +97,7 @@ impl Bench {
 
     /// Starts the nodes, assigns the databases to them round-robin, and waits until the nodes are linked.
     fn cluster(&self, databases: &[Counter]) -> anyhow::Result<Vec<Server>> {
-        let ports = (0..NODES).map(|_| free_port()).collect::<Result<Vec<_>, _>>()?;
+        let ports = (0..NODES).map(|_| free_port()).collect::<Vec<_>>();
         let seed = local(ports[0]);
         let start = |(port, database): (&u16, &Counter)| {
             let settings = [

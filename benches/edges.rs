@@ -28,7 +28,7 @@ use waystation::bench::process::usage;
 use waystation::p2p::mailbox::MAILBOX;
 
 use peers::Peer;
-use servers::{Server, UNLIMITED_MAILBOXES, free_port, local};
+use servers::{CURRENT, Server, UNLIMITED_MAILBOXES, free_port, local};
 
 /// The bytes of a blob, the pairs of clients, and the blobs that each pair has in flight.
 const LOADS: [(usize, usize, usize); 5] = [(1000, 1, 1), (1000, 32, 1), (1000, 8, 16), (32_000, 8, 1), (500_000, 4, 1)];
@@ -204,7 +204,7 @@ async fn main() -> Result<()> {
     roots.add(made.cert.der().clone())?;
     let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
     let tls = Arc::new(tls.with_safe_default_protocol_versions()?.with_root_certificates(roots).with_no_client_auth());
-    let (tls, tls_port, p2p_port, pem) = (tls.into(), free_port()?, free_port()?, pem.path().to_string_lossy());
+    let (tls, tls_port, p2p_port, pem) = (tls.into(), free_port(), free_port(), pem.path().to_string_lossy());
     let settings = [
         ("RELAY_TLS_LISTEN_ADDR", &*local(tls_port)),
         ("RELAY_TLS_CERT", &pem),
@@ -217,10 +217,10 @@ async fn main() -> Result<()> {
         ("RELAY_TURN_ENABLED", "false"),
         ("RELAY_LOG_LEVEL", "error"),
     ];
-    let binary = env::var_os("EDGES_BENCH_BINARY").map_or(env!("CARGO_BIN_EXE_waystation").into(), PathBuf::from);
+    let binary = env::var_os("EDGES_BENCH_BINARY").map_or(CURRENT.into(), PathBuf::from);
     let start = |further: &[(&str, &str)]| {
         let settings = [&settings[..], &UNLIMITED_MAILBOXES, further].concat();
-        let node = Server::serve_with(&binary, "the relay", free_port()?, &settings)?;
+        let node = Server::serve_with(&binary, "the relay", free_port(), &settings)?;
         // This is answered once the node has started.
         node.metric("waystation_p2p_connections").map(|_| node)
     };

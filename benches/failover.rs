@@ -8,13 +8,13 @@
 
 mod servers;
 
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use servers::{START_TIMEOUT, Server, free_port, local};
+use rustix::process::Signal;
+use servers::{CURRENT, START_TIMEOUT, Server, UNLIMITED_VAULTS, free_port, local};
 use waystation::bench::client::{AgentClient, VaultClient};
 use waystation::bench::frames::Head;
 use waystation::bench::identity::VaultIdentity;
@@ -56,21 +56,14 @@ struct Seen {
 
 fn node(ports: &Ports, number: usize) -> anyhow::Result<Server> {
     let settings = [
-        ("RELAY_NODE_ID", format!("node-{}", number + 1)),
-        ("RELAY_LISTEN_ADDR", local(ports.public[number])),
-        ("RELAY_GRPC_ADDR", local(ports.grpc[number])),
-        ("RELAY_GOSSIP_ADDR", local(ports.gossip[number])),
-        ("RELAY_ADMIN_ADDR", local(0)),
-        ("RELAY_P2P_ENABLED", "false".to_owned()),
-        ("RELAY_CLUSTER_SEEDS", ports.gossip.map(local).join(",")),
-        ("RELAY_VAULT_RATE_LIMIT", "10000000".into()),
-        ("RELAY_ADDRESS_RATE_LIMIT", "100000000".into()),
-        ("RELAY_CONNECTION_RATE_LIMIT", "100000000".into()),
-        ("RELAY_DRAIN_TIMEOUT_SECS", "30".into()),
-        ("RELAY_LOG_LEVEL", "warn".into()),
+        ("RELAY_NODE_ID", &*format!("node-{}", number + 1)),
+        ("RELAY_GRPC_ADDR", &local(ports.grpc[number])),
+        ("RELAY_GOSSIP_ADDR", &local(ports.gossip[number])),
+        ("RELAY_CLUSTER_SEEDS", &ports.gossip.map(local).join(",")),
+        ("RELAY_DRAIN_TIMEOUT_SECS", "30"),
+        ("RELAY_LOG_LEVEL", "warn"),
     ];
-    let settings = settings.each_ref().map(|(name, value)| (*name, value.as_str()));
-    Server::start("a node", &["serve"], &settings, ports.public[number])
+    Server::node(CURRENT.as_ref(), "a node", &[&settings[..], &UNLIMITED_VAULTS].concat(), ports.public[number])
 }
 
 /// A vault that connects to the next node when its own is gone.
@@ -206,8 +199,8 @@ async fn main() -> anyhow::Result<()> {
     if std::env::args().any(|argument| argument == "--test") {
         return Ok(());
     }
-    let three = || -> anyhow::Result<[u16; 3]> { Ok([free_port()?, free_port()?, free_port()?]) };
-    let ports = Ports { public: three()?, grpc: three()?, gossip: three()? };
+    let three = || [free_port(), free_port(), free_port()];
+    let ports = Ports { public: three(), grpc: three(), gossip: three() };
     let mut nodes = [node(&ports, 0)?, node(&ports, 1)?, node(&ports, 2)?];
     for port in ports.public {
         await_members(port, 3).await?;
@@ -224,12 +217,12 @@ async fn main() -> anyhow::Result<()> {
 
     // All vaults are at the second node, all agents at the first.
     let killed = Instant::now();
-    nodes[1].child.kill().context("killing the second node")?;
+    nodes[1].child.signal(Signal::KILL).context("killing the second node")?;
     await_members(ports.public[0], 2).await?;
     println!("a killed node left the view after {:.2?}", killed.elapsed());
     tokio::time::sleep(CALM).await;
     report("one node killed", &seen);
-    nodes[1].child.wait()?;
+    nodes[1].child.ended().await?;
     nodes[1] = node(&ports, 1)?;
     await_members(ports.public[0], 3).await?;
     tokio::time::sleep(CALM).await;
@@ -237,14 +230,8 @@ async fn main() -> anyhow::Result<()> {
 
     for (number, slot) in nodes.iter_mut().enumerate() {
         let begun = Instant::now();
-        let signalled = Command::new("kill").args(["-TERM", &slot.child.id().to_string()]).status()?;
-        if !signalled.success() {
-            bail!("cannot signal node {}", number + 1);
-        }
-        // Waiting must not keep the clients of this program from running.
-        while slot.child.try_wait()?.is_none() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        slot.child.signal(Signal::TERM)?;
+        slot.child.ended().await?;
         println!("node {} drained and ended after {:.2?}", number + 1, begun.elapsed());
         *slot = node(&ports, number)?;
         await_members(ports.public[number], 3).await?;

@@ -70,7 +70,7 @@ fn main() -> anyhow::Result<()> {
         enter_namespace()?;
         println!("No network namespace can be made, so the packets of all other programs on loopback count too.");
     }
-    let binary = env::var_os("GROWTH_BENCH_BINARY").map_or(env!("CARGO_BIN_EXE_waystation").into(), PathBuf::from);
+    let binary = env::var_os("GROWTH_BENCH_BINARY").map_or(servers::CURRENT.into(), PathBuf::from);
     let share: f64 = env::var("GROWTH_BENCH_SHARE").map_or(Ok(1.0), |share| share.parse())?;
     let sizes = numbers("GROWTH_BENCH_NODES", NODES)?;
     let bindings = numbers("GROWTH_BENCH_BINDINGS", BINDINGS)?;

@@ -73,10 +73,10 @@ async fn main() -> anyhow::Result<()> {
 /// One cluster has two nodes and the other has one. The vault is at the node that answers the other region, or at its
 /// neighbour.
 async fn compare_cpu() -> anyhow::Result<()> {
-    let (eu, us, gossip) = (free_port()?, free_port()?, free_port()?);
+    let (eu, us, gossip) = (free_port(), free_port(), free_port());
     let answers = Server::relay_in(("the node that answers", "eu"), (gossip, None), (eu, us))?;
-    let neighbour = Server::relay_in(("its neighbour", "eu"), (free_port()?, Some(gossip)), (free_port()?, us))?;
-    let remote = Server::relay_in(("the other region", "us"), (free_port()?, None), (us, eu))?;
+    let neighbour = Server::relay_in(("its neighbour", "eu"), (free_port(), Some(gossip)), (free_port(), us))?;
+    let remote = Server::relay_in(("the other region", "us"), (free_port(), None), (us, eu))?;
     let sides = [
         ("two nodes", vec![&neighbour, &answers]),
         ("two regions", vec![&remote, &answers]),

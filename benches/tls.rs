@@ -27,7 +27,7 @@ use waystation::bench::process::require_open_files;
 use waystation::client::url::RelayUrl;
 
 use rounds::{LOADS, compare};
-use servers::{Server, free_port, local};
+use servers::{CURRENT, Server, free_port, local};
 
 const NAME: &str = "relay.test";
 
@@ -48,7 +48,7 @@ async fn main() -> anyhow::Result<()> {
     let client = client(made.cert.der().clone())?;
 
     let mut behind = relay("the relay behind nginx", &[])?;
-    let port = free_port()?;
+    let port = free_port();
     let mut nginx = nginx(folder.path(), &pem, port, &behind)?;
     nginx.url = tunnel(&client, port).await?;
     behind.url = nginx.url.clone();
@@ -77,13 +77,13 @@ fn relay(name: &'static str, further: &[(&str, &str)]) -> anyhow::Result<Server>
         ("RELAY_LOG_LEVEL", "error"),
         ("RELAY_ADDRESS_MAX_CONNECTIONS", "10000"),
     ];
-    Server::serve_with(Path::new(env!("CARGO_BIN_EXE_waystation")), name, free_port()?, &[&own, further].concat())
+    Server::serve_with(Path::new(CURRENT), name, free_port(), &[&own, further].concat())
 }
 
 /// Starts a relay whose URL leads to its TLS port.
 async fn relay_with_tls(pem: &Path, client: &TlsConnector) -> anyhow::Result<Server> {
     let pem = pem.to_str().context("the temporary folder has no name in UTF-8")?;
-    let port = free_port()?;
+    let port = free_port();
     let settings = [("RELAY_TLS_LISTEN_ADDR", &*local(port)), ("RELAY_TLS_CERT", pem), ("RELAY_TLS_KEY", pem)];
     let mut relay = relay("the relay with TLS", &settings)?;
     relay.url = tunnel(client, port).await?;

@@ -31,7 +31,7 @@ pub struct Options {
 
 impl Options {
     pub fn read(rows: &[(&'static str, Load)]) -> anyhow::Result<Self> {
-        let binaries = env::var_os("BROKER_BENCH_BINARY").unwrap_or_else(|| env!("CARGO_BIN_EXE_waystation").into());
+        let binaries = env::var_os("BROKER_BENCH_BINARY").unwrap_or_else(|| crate::servers::CURRENT.into());
         Ok(Self {
             rows: chosen("BROKER_BENCH_ROWS", rows)?,
             sides: chosen("BROKER_BENCH_SIDES", &SIDES)?.into_iter().map(|(_, kind)| kind).collect(),

@@ -1,45 +1,31 @@
 //! TURN servers on loopback, each a process of its own.
 
-use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr};
-use std::process::{Child, Command, Stdio};
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::process::Command;
+use std::{fs, io};
 
-use anyhow::{Context, bail};
-use tempfile::TempDir;
+use anyhow::Context;
+use tempfile::{NamedTempFile, TempDir};
 use waystation::bench::process::{Usage, usage};
 
 use super::client::Client;
-use crate::servers::{START_TIMEOUT, free_port};
+use crate::servers::{CURRENT, Running, await_ready, free_port};
 
 /// The secret that signs credentials for both servers.
 pub const SECRET: &str = "0123456789abcdef";
-
-/// The log file in the folder of a server.
-const LOG: &str = "log";
 
 /// A TURN server. It is killed when this is dropped.
 pub struct TurnServer {
     pub name: &'static str,
     /// Where clients reach it, over UDP.
     pub address: SocketAddr,
-    child: Child,
-    folder: TempDir,
-}
-
-impl Drop for TurnServer {
-    fn drop(&mut self) {
-        if let Err(error) = self.child.kill().and_then(|()| self.child.wait()) {
-            eprintln!("cannot end {} (process {}): {error}", self.name, self.child.id());
-        }
-    }
+    child: Running,
 }
 
 impl TurnServer {
     /// Starts coturn with this many threads.
     pub fn coturn(workers: usize) -> anyhow::Result<Self> {
-        let (port, mut program) = (free_port()?, Command::new("turnserver"));
+        let (port, mut program) = (free_port(), Command::new("turnserver"));
         program.args([
             "-n",
             "--lt-cred-mech",
@@ -60,20 +46,14 @@ impl TurnServer {
             "--userdb=users",
             "--pidfile=pid",
         ]);
-        Self::start("coturn", program, port)
+        Self::start("coturn", program, port, Running::program)
     }
 
     /// Starts this relay, which has a worker for each core, with limits that the load does not reach.
     pub fn waystation() -> anyhow::Result<Self> {
-        let (port, mut program) = (free_port()?, Command::new(env!("CARGO_BIN_EXE_waystation")));
-        let any_port = "127.0.0.1:0";
-        program.arg("serve").envs([
-            ("RELAY_DATA_DIR", "data"),
+        let port = free_port();
+        let settings = [
             ("RELAY_STORAGE_BACKEND", "memory"),
-            ("RELAY_LISTEN_ADDR", any_port),
-            ("RELAY_GRPC_ADDR", any_port),
-            ("RELAY_GOSSIP_ADDR", any_port),
-            ("RELAY_ADMIN_ADDR", any_port),
             ("RELAY_P2P_ENABLED", "false"),
             // Connections need open files, as allocations do.
             ("RELAY_MAX_CONNECTIONS", "100"),
@@ -88,8 +68,10 @@ impl TurnServer {
             ("RELAY_TURN_USER_MAX_ALLOCATIONS", "100000"),
             ("RELAY_TURN_ADDRESS_MAX_ALLOCATIONS", "1000000"),
             ("RELAY_TURN_ADDRESS_RATE_LIMIT", "100000000"),
-        ]);
-        Self::start("waystation", program, port)
+        ];
+        Self::start("waystation", Command::new(CURRENT), port, |program, folder| {
+            Running::node(program.arg("serve"), &settings, folder)
+        })
     }
 
     /// CPU time and resident memory until now.
@@ -97,28 +79,17 @@ impl TurnServer {
         Ok(usage(self.child.id())?)
     }
 
-    fn start(name: &'static str, mut program: Command, port: u16) -> anyhow::Result<Self> {
-        let folder = tempfile::tempdir()?;
-        let log = File::create(folder.path().join(LOG))?;
-        program.current_dir(folder.path()).stdin(Stdio::null()).stderr(log.try_clone()?).stdout(log);
-        let child = program.spawn().with_context(|| format!("cannot start {name}"))?;
-        let mut server = Self { name, address: (Ipv4Addr::LOCALHOST, port).into(), child, folder };
-        server.await_first_allocation()?;
-        Ok(server)
-    }
-
-    fn await_first_allocation(&mut self) -> anyhow::Result<()> {
-        let deadline = Instant::now() + START_TIMEOUT;
-        loop {
-            let error = match Client::allocate(self.address) {
-                Ok(client) => return client.end(),
-                Err(error) => error,
-            };
-            if self.child.try_wait()?.is_some() || Instant::now() > deadline {
-                let log = fs::read_to_string(self.folder.path().join(LOG))?;
-                bail!("{} does not serve clients: {error:#}. Its log:\n{log}", self.name);
-            }
-            sleep(Duration::from_millis(20));
-        }
+    /// Waits for the first allocation. The log is shown only if that fails.
+    fn start(
+        name: &'static str,
+        mut program: Command,
+        port: u16,
+        launch: impl FnOnce(&mut Command, Option<TempDir>) -> io::Result<Running>,
+    ) -> anyhow::Result<Self> {
+        let (folder, log, address) = (TempDir::new()?, NamedTempFile::new()?, (Ipv4Addr::LOCALHOST, port).into());
+        program.current_dir(&folder).stderr(log.as_file().try_clone()?).stdout(log.as_file().try_clone()?);
+        let child = await_ready(name, launch(&mut program, Some(folder)), || Client::allocate(address)?.end())
+            .with_context(|| format!("the log of {name}:\n{}", fs::read_to_string(&log).unwrap_or_default()))?;
+        Ok(Self { name, address, child })
     }
 }

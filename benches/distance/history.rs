@@ -39,7 +39,7 @@ pub async fn measure() -> anyhow::Result<()> {
     for directory in &directories {
         fill(directory.path(), purges).await?;
     }
-    let line = Line::open(shape, [free_port()?, free_port()?]).await?;
+    let line = Line::open(shape, [free_port(), free_port()]).await?;
     let relays = Relays::on(&line);
     let first = relays.start(0, Some(directories[0].path()))?;
     let second = relays.start(1, Some(directories[1].path()))?;

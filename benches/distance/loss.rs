@@ -45,7 +45,7 @@ pub async fn measure() -> anyhow::Result<()> {
     }
     let recipients = number("REGION_BENCH_RECIPIENTS", USERS, 1..=LIVE_BLOBS)?;
     for _ in 0..number("REGION_BENCH_ROUNDS", 5, 1..=1000)? {
-        let ports = [free_port()?, free_port()?];
+        let ports = [free_port(), free_port()];
         let [ends, entrances] = [NEAR, FAR].map(|host| ports.map(|port| format!("{host}:{port}")));
         let relays = Relays::at(ends, entrances);
         let (first, second) = (relays.start(0, None)?, relays.start(1, None)?);

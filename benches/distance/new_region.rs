@@ -46,7 +46,7 @@ pub async fn measure() -> anyhow::Result<()> {
     let (shape, directory) = (Shape::read(MBIT)?, tempfile::tempdir()?);
     println!("A new region copies {count} bindings, with {shape}:");
     fill(directory.path(), count).await?;
-    let line = Line::open(shape, [free_port()?, free_port()?]).await?;
+    let line = Line::open(shape, [free_port(), free_port()]).await?;
     let relays = Relays::on(&line);
     let established = relays.start(0, Some(directory.path()))?;
 

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::line::{Line, Shape};
 use crate::brokers::Nats;
 use crate::brokers::nats::{JETSTREAM, jetstream, server_name};
-use crate::servers::{Server, UNLIMITED_MAILBOXES, free_port, local};
+use crate::servers::{CURRENT, Server, UNLIMITED_MAILBOXES, free_port, local};
 
 const NAMES: [&str; 2] = ["eu", "us"];
 
@@ -36,7 +36,7 @@ pub struct Regions {
 impl Regions {
     /// Starts both regions, and returns when they are linked.
     pub async fn start(side: Side, shape: Shape) -> anyhow::Result<Self> {
-        let line = Line::open(shape, [free_port()?, free_port()?]).await?;
+        let line = Line::open(shape, [free_port(), free_port()]).await?;
         let (name, first, second) = match side {
             Side::Relay => {
                 let relays = Relays::on(&line);
@@ -79,7 +79,7 @@ impl Relays {
 
     /// Starts the relay at one end, with this data directory or an empty one.
     pub fn start(&self, end: usize, directory: Option<&Path>) -> anyhow::Result<Server> {
-        let binary = env::var_os("REGION_BENCH_BINARY").unwrap_or_else(|| env!("CARGO_BIN_EXE_waystation").into());
+        let binary = env::var_os("REGION_BENCH_BINARY").unwrap_or_else(|| CURRENT.into());
         let (own, other) = (&self.ends[end], format!("https://{}", self.entrances[1 - end]));
         let mut settings = vec![
             ("RELAY_REGION", NAMES[end]),
@@ -95,7 +95,7 @@ impl Relays {
         if let Some(directory) = directory {
             settings.push(("RELAY_DATA_DIR", directory.to_str().context("the data directory's path is not UTF-8")?));
         }
-        Server::serve_with(&absolute(binary)?, NAMES[end], free_port()?, &settings)
+        Server::serve_with(&absolute(binary)?, NAMES[end], free_port(), &settings)
     }
 }
 
@@ -113,7 +113,7 @@ pub async fn await_links(relays: [&Server; 2]) -> anyhow::Result<()> {
 /// Starts the NATS server at one end. It advertises the proxy's port, because the other server would otherwise bypass
 /// the line and dial it directly.
 fn gateway(nats: &Nats, line: &Line, end: usize) -> anyhow::Result<Server> {
-    let (name, region, route) = (server_name(end), NAMES[end], free_port()?);
+    let (name, region, route) = (server_name(end), NAMES[end], free_port());
     let own = format!("listen: {:?}, advertise: {:?}", local(line.ends[end]), local(line.entrances[end]));
     let other = format!(r#"{{ name: {}, url: "nats://{}" }}"#, NAMES[1 - end], local(line.entrances[1 - end]));
     let settings = [

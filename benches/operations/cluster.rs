@@ -1,9 +1,7 @@
 //! A cluster of processes on loopback that run all services.
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
-use std::ops::Range;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::process::Command;
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
@@ -12,15 +10,11 @@ use libp2p::Multiaddr;
 use waystation::bench::process::usage;
 
 use crate::calls::server::SECRET;
-use crate::servers::{Server, local};
+use crate::servers::{Server, free_port, local};
 
 /// Time for which requests wait for a vault that has left. It is short, so that the frames at its end count for the
 /// operation that has caused them.
 pub const GRACE: Duration = Duration::from_secs(1);
-
-/// Ports on which the nodes listen. They lie below those that the system assigns, because the links of the first nodes
-/// could take such a port before a later node opens it.
-const PORTS: Range<u16> = 20_000..30_000;
 
 /// The first relayed port of TURN, and how many each node has.
 const FIRST_RELAYED: usize = 10_000;
@@ -35,9 +29,8 @@ const SAMPLE: Duration = Duration::from_secs(3);
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The settings of all nodes. No limit of a rate is reached.
-const SETTINGS: [(&str, &str); 14] = [
+const SETTINGS: [(&str, &str); 13] = [
     ("RELAY_CLUSTER_SECRET", "a secret that only these nodes know"),
-    ("RELAY_ADMIN_ADDR", "127.0.0.1:0"),
     ("RELAY_LOG_LEVEL", "error"),
     ("RELAY_RATE_LIMIT", "10000000"),
     ("RELAY_RECOVERY_RATE_LIMIT", "10000000"),
@@ -67,8 +60,6 @@ pub struct Cluster {
     pub nodes: Vec<Node>,
     /// The gossip port of the first node.
     seed: Option<u16>,
-    /// The highest port that a node has got.
-    last_port: u16,
 }
 
 impl Cluster {
@@ -122,30 +113,25 @@ impl Cluster {
         number: usize,
         directory: Option<&Path>,
     ) -> anyhow::Result<impl FnOnce() -> anyhow::Result<Node> + use<>> {
-        let (seed, last_port) = (self.seed, self.last_port);
-        let mut ports = PORTS.filter(|port| *port > last_port && is_free(*port));
-        let mut port = || ports.next().context("no port is free");
-        let [public, grpc, gossip, p2p, turn] = [port()?, port()?, port()?, port()?, port()?];
+        let [public, gossip, p2p, turn] = [(); 4].map(|()| free_port());
         let (p2p, relayed) = (format!("/ip4/127.0.0.1/tcp/{p2p}"), FIRST_RELAYED + number * RELAYED_PORTS);
-        let mut program = Command::new(binary);
-        program.arg("serve").envs(SETTINGS).envs([
-            ("RELAY_LISTEN_ADDR", local(public)),
-            ("RELAY_GRPC_ADDR", local(grpc)),
+        let mut own = vec![
             ("RELAY_GOSSIP_ADDR", local(gossip)),
-            ("RELAY_CLUSTER_SEEDS", seed.map(local).unwrap_or_default()),
+            ("RELAY_CLUSTER_SEEDS", self.seed.map(local).unwrap_or_default()),
             ("RELAY_VAULT_RECONNECT_GRACE_SECS", GRACE.as_secs().to_string()),
             ("RELAY_P2P_LISTEN", p2p.clone()),
             ("RELAY_TURN_UDP_PORT", turn.to_string()),
             ("RELAY_TURN_TCP_PORT", turn.to_string()),
             ("RELAY_TURN_PORT_RANGE_START", relayed.to_string()),
             ("RELAY_TURN_PORT_RANGE_END", (relayed + RELAYED_PORTS - 1).to_string()),
-        ]);
-        if let Some(directory) = directory {
-            program.env("RELAY_DATA_DIR", directory);
-        }
-        (self.seed, self.last_port) = (seed.or(Some(gossip)), turn);
-        let (p2p, turn) = (p2p.parse()?, (Ipv4Addr::LOCALHOST, turn).into());
-        Ok(move || Ok(Node { server: Server::run("a node", program, public)?, p2p, turn }))
+        ];
+        own.extend(directory.map(|directory| ("RELAY_DATA_DIR", directory.display().to_string())));
+        self.seed.get_or_insert(gossip);
+        let (binary, p2p, turn) = (binary.to_owned(), p2p.parse()?, (Ipv4Addr::LOCALHOST, turn).into());
+        Ok(move || {
+            let settings: Vec<_> = own.iter().map(|(name, value)| (*name, value.as_str())).chain(SETTINGS).collect();
+            Ok(Node { server: Server::node(&binary, "a node", &settings, public)?, p2p, turn })
+        })
     }
 
     /// Whether all links are up, and no node has to ask others than the owners of a key.
@@ -174,9 +160,4 @@ impl Cluster {
     pub fn sum(&self, metric: &str) -> anyhow::Result<f64> {
         self.nodes.iter().map(|node| node.server.metric(metric)).sum()
     }
-}
-
-fn is_free(port: u16) -> bool {
-    let address = (Ipv4Addr::LOCALHOST, port);
-    TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok()
 }

@@ -2,19 +2,33 @@
 
 #![allow(dead_code, reason = "each benchmark uses its part")]
 
+#[allow(clippy::unwrap_used, clippy::expect_used, reason = "it is a helper of the tests")]
+#[path = "../../tests/support/launch.rs"]
+mod launch;
+
 use std::io::Write as _;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::Path;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 use std::{env, io};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use waystation::client::url::RelayUrl;
+
+pub use launch::{CURRENT, Running, free_port};
 
 /// Longest wait for a program to accept connections, and for two nodes to find each other.
 pub const START_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The settings that lift the rate limits of vaults and connections, and switch libp2p off.
+pub const UNLIMITED_VAULTS: [(&str, &str); 4] = [
+    ("RELAY_P2P_ENABLED", "false"),
+    ("RELAY_VAULT_RATE_LIMIT", "10000000"),
+    ("RELAY_ADDRESS_RATE_LIMIT", "100000000"),
+    ("RELAY_CONNECTION_RATE_LIMIT", "100000000"),
+];
 
 /// The settings that lift the limits of mailboxes.
 pub const UNLIMITED_MAILBOXES: [(&str, &str); 4] = [
@@ -29,53 +43,40 @@ pub struct Server {
     /// Its name in messages.
     pub name: &'static str,
     /// The process.
-    pub child: Child,
+    pub child: Running,
     /// Where clients reach it.
     pub url: RelayUrl,
     /// The same, as text.
     pub address: String,
-    /// A relay's directory, which has to outlive it.
-    _directory: tempfile::TempDir,
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let ended = self.child.kill().and_then(|()| self.child.wait());
-        if let Err(error) = ended {
-            eprintln!("cannot end {} (process {}): {error}", self.name, self.child.id());
-        }
-    }
 }
 
 impl Server {
-    pub fn start(name: &'static str, arguments: &[&str], settings: &[(&str, &str)], port: u16) -> anyhow::Result<Self> {
-        let mut program = Command::new(env!("CARGO_BIN_EXE_waystation"));
-        program.args(arguments).envs(settings.iter().copied());
-        Self::run(name, program, port)
+    /// Starts a relay with only these settings, and waits until it accepts clients on `port`.
+    pub fn node(binary: &Path, name: &'static str, settings: &[(&str, &str)], port: u16) -> anyhow::Result<Self> {
+        let (mut program, folder, listen) = (Command::new(binary), tempfile::tempdir()?, local(port));
+        program.arg("serve").current_dir(&folder).stdout(Stdio::null());
+        let settings = [&[("RELAY_LISTEN_ADDR", &*listen)], settings].concat();
+        Self::listening(name, Running::node(&mut program, &settings, Some(folder)), port)
     }
 
     /// Starts this benchmark as a process of its own, which serves on the port after these arguments.
     pub fn own(name: &'static str, arguments: &[&str]) -> anyhow::Result<Self> {
-        let (mut program, port) = (Command::new(env::current_exe()?), free_port()?);
+        let (mut program, port) = (Command::new(env::current_exe()?), free_port());
         program.args(arguments).arg(port.to_string());
         Self::run(name, program, port)
     }
 
     /// Starts any program in a directory of its own, and waits until it accepts connections on `port`.
     pub fn run(name: &'static str, mut program: Command, port: u16) -> anyhow::Result<Self> {
-        let directory = tempfile::tempdir()?;
-        if program.get_envs().all(|(name, _)| name != "RELAY_DATA_DIR") {
-            program.env("RELAY_DATA_DIR", directory.path());
-        }
-        let child = program
-            .current_dir(directory.path())
-            .stdout(Stdio::null())
-            .spawn()
-            .with_context(|| format!("cannot start {name}"))?;
+        let folder = tempfile::tempdir()?;
+        program.current_dir(&folder).stdout(Stdio::null());
+        Self::listening(name, Running::program(&mut program, Some(folder)), port)
+    }
+
+    fn listening(name: &'static str, started: io::Result<Running>, port: u16) -> anyhow::Result<Self> {
+        let child = await_ready(name, started, || Ok(TcpStream::connect(local(port))?))?;
         let address = format!("ws://127.0.0.1:{port}");
-        let mut server = Self { name, child, url: address.parse()?, address, _directory: directory };
-        server.await_port(port)?;
-        Ok(server)
+        Ok(Self { name, child, url: address.parse()?, address })
     }
 
     fn metrics(&self) -> io::Result<String> {
@@ -97,33 +98,8 @@ impl Server {
         Ok(values.next().with_context(|| format!("{} has no metric {name}", self.name))?.trim().parse()?)
     }
 
-    fn await_port(&mut self, port: u16) -> anyhow::Result<()> {
-        let deadline = Instant::now() + START_TIMEOUT;
-        while TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_err() {
-            let name = self.name;
-            if let Some(status) = self.child.try_wait()? {
-                bail!("{name} ended before it accepted connections: {}", described(status));
-            }
-            if Instant::now() > deadline {
-                bail!("{name} does not accept connections on port {port} after {START_TIMEOUT:?}");
-            }
-            sleep(Duration::from_millis(20));
-        }
-        Ok(())
-    }
-
-    pub fn floor() -> anyhow::Result<Self> {
-        let port = free_port()?;
-        Self::start("the floor", &["bench", "floor", "--listen", &local(port)], &[], port)
-    }
-
-    /// A relay that limits nothing and stores nothing on disk; `gossip` is its own port, `seed` that of another.
-    pub fn relay(name: &'static str, gossip: u16, seed: Option<u16>) -> anyhow::Result<Self> {
-        let seeds = seed.map(local).unwrap_or_default();
-        Self::serve(name, gossip, &[("RELAY_STORAGE_BACKEND", "memory"), ("RELAY_CLUSTER_SEEDS", &seeds)])
-    }
-
-    /// The same in a region of its own, with the federation port `federation` and a link to that at `other`.
+    /// A relay that limits nothing and stores nothing on disk, in a region of its own. `gossip` and `federation` are its
+    /// own ports, `seed` is that of a neighbour, and `other` is that of the other region.
     pub fn relay_in(
         (name, region): (&'static str, &str),
         (gossip, seed): (u16, Option<u16>),
@@ -162,7 +138,7 @@ impl Server {
         Self::serve_with(binary, name, gossip, &settings)
     }
 
-    /// The same with its blobs in a schema of PostgreSQL.
+    /// A relay without limits that has its blobs in a schema of PostgreSQL.
     pub fn relay_on_postgres(name: &'static str, url: &str, schema: &str) -> anyhow::Result<Self> {
         let database = [
             ("RELAY_STORAGE_BACKEND", "postgres"),
@@ -170,11 +146,11 @@ impl Server {
             ("RELAY_POSTGRES_SCHEMA", schema),
             ("RELAY_LOG_LEVEL", "error"),
         ];
-        Self::serve(name, free_port()?, &[&UNLIMITED_MAILBOXES[..], &database].concat())
+        Self::serve(name, free_port(), &[&UNLIMITED_MAILBOXES[..], &database].concat())
     }
 
     fn serve(name: &'static str, gossip: u16, further: &[(&str, &str)]) -> anyhow::Result<Self> {
-        Self::serve_with(Path::new(env!("CARGO_BIN_EXE_waystation")), name, gossip, further)
+        Self::serve_with(Path::new(CURRENT), name, gossip, further)
     }
 
     /// A relay of this binary without rate limits, with further settings.
@@ -184,31 +160,29 @@ impl Server {
         gossip: u16,
         further: &[(&str, &str)],
     ) -> anyhow::Result<Self> {
-        let port = free_port()?;
-        let settings = [
-            ("RELAY_LISTEN_ADDR", local(port)),
-            ("RELAY_GRPC_ADDR", local(free_port()?)),
-            ("RELAY_GOSSIP_ADDR", local(gossip)),
-            ("RELAY_ADMIN_ADDR", local(0)),
-            ("RELAY_P2P_ENABLED", "false".to_owned()),
-            ("RELAY_VAULT_RATE_LIMIT", "10000000".into()),
-            ("RELAY_ADDRESS_RATE_LIMIT", "100000000".into()),
-            ("RELAY_CONNECTION_RATE_LIMIT", "100000000".into()),
-        ];
-        let mut program = Command::new(binary);
-        program.arg("serve").envs(settings).envs(further.iter().copied());
-        Self::run(name, program, port)
+        let settings = [("RELAY_GOSSIP_ADDR", &*local(gossip))];
+        Self::node(binary, name, &[&settings[..], &UNLIMITED_VAULTS, further].concat(), free_port())
     }
 }
 
-fn described(status: ExitStatus) -> String {
-    status.code().map_or_else(|| status.to_string(), |code| format!("exit code {code}; its last words are above"))
+/// Returns a program that has just been started, as soon as `probe` succeeds.
+pub fn await_ready<T>(
+    name: &str,
+    started: io::Result<Running>,
+    probe: impl Fn() -> anyhow::Result<T>,
+) -> anyhow::Result<Running> {
+    let mut running = started.with_context(|| format!("cannot start {name}"))?;
+    let deadline = Instant::now() + START_TIMEOUT;
+    while let Err(error) = probe() {
+        if let Some(status) = running.child.try_wait()? {
+            bail!("{name} ended before it served: {status}");
+        }
+        ensure!(Instant::now() < deadline, "{name} does not serve after {START_TIMEOUT:?}: {error:#}");
+        sleep(Duration::from_millis(20));
+    }
+    Ok(running)
 }
 
 pub fn local(port: u16) -> String {
     SocketAddr::from((Ipv4Addr::LOCALHOST, port)).to_string()
-}
-
-pub fn free_port() -> io::Result<u16> {
-    Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port())
 }

@@ -1,16 +1,14 @@
 //! Clients of the admin port: the one of the library, and `waystation admin`.
 
 use std::net::SocketAddr;
-use std::process::{Output, Stdio};
+use std::process::Output;
 
-use tokio::process::Command;
 use tonic::transport::{Channel, Endpoint};
 use waystation::admin_client::AdminClient;
 use waystation::edge::admin::proto::DrainRequest;
 
+use super::process::waystation;
 use super::{LONG_TIMEOUT, TestNode, in_time, within};
-
-// The tests of TURN still import it from here.
 
 /// Drains a node that tests keep waiting.
 pub const LONG_DRAIN: DrainRequest = DrainRequest { timeout_secs: Some(300), evacuate: false, stay: false };
@@ -28,10 +26,8 @@ pub async fn channel(address: SocketAddr) -> Channel {
 
 /// Runs `waystation admin` with these arguments.
 pub async fn run(address: SocketAddr, arguments: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_waystation"));
-    command.env_clear().arg("admin").args(["--addr", &address.to_string()]).args(arguments);
-    command.stdin(Stdio::null()).kill_on_drop(true);
-    within(LONG_TIMEOUT, "the command ends", command.output()).await.unwrap()
+    let mut command = waystation(&["admin", "--addr", &address.to_string()]);
+    within(LONG_TIMEOUT, "the command ends", command.args(arguments).output()).await.unwrap()
 }
 
 /// The same, which must succeed; returns its output.

@@ -20,6 +20,7 @@ pub mod http_proxy;
 pub mod https_server; // a key server or a push service
 pub mod identify; // the identify protocol, as go-libp2p answers it
 pub mod intercept; // changes the frames and pages that a node gets from others
+pub mod launch; // ports and processes, for the benchmarks too
 pub mod mailbox; // a mailbox client
 pub mod mailbox_client; // the same for nodes that may die at any moment
 pub mod mailbox_load; // blobs while nodes restart
@@ -50,9 +51,8 @@ pub mod vault_load; // vaults and agents that use several nodes without a pause
 pub use waystation_testing::postgres;
 
 use std::future::Future;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
@@ -60,6 +60,7 @@ use tokio::net::TcpStream;
 
 pub use agent::{TestAgent, envelope};
 pub use http::{Reply, get, http, post};
+pub use launch::{free_port, take_port};
 pub use mailbox::{TestMailbox, id};
 pub use node::TestNode;
 pub use process::Process;
@@ -83,36 +84,18 @@ pub const VAULT: &str = "vault_demo01";
 /// See [`vault::key`].
 pub const SEED: u8 = 7;
 
+/// Settings of every node, in this process or another: no fixed ports, and limits that no test reaches by accident.
+pub const DEFAULTS: &[(&str, &str)] = &[
+    ("RELAY_P2P_ENABLED", "false"),
+    ("RELAY_TURN_EXTERNAL", "true"),
+    ("RELAY_VAULT_RATE_LIMIT", "1000000"),
+    ("RELAY_ADDRESS_RATE_LIMIT", "1000000"),
+    ("RELAY_CONNECTION_RATE_LIMIT", "1000000"),
+    ("RELAY_DRAIN_TIMEOUT_SECS", "30"),
+];
+
 /// Another loopback address: a client that comes from it is another client.
 pub const ELSEWHERE: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
-
-/// Takes a port of loopback for a test, unless it is in use, or taken by a test of this process or another. Dropping
-/// the socket gives the port back: it is bound to the same port of an address at which nobody else listens.
-pub fn take_port(port: u16) -> Option<UdpSocket> {
-    let mark = UdpSocket::bind((Ipv4Addr::new(127, 255, 0, 1), port)).ok()?;
-    is_unused((Ipv4Addr::LOCALHOST, port).into()).then_some(mark)
-}
-
-/// Checks a port without blocking it. If another test starts a process just now, that keeps a copy of every socket until
-/// it runs its program, which on a busy machine can be later than the node wants the port.
-fn is_unused(address: SocketAddr) -> bool {
-    let tcp = tokio::net::TcpSocket::new_v4().unwrap();
-    tcp.set_reuseaddr(true).unwrap();
-    let is_unused_by_udp = match std::fs::read_to_string("/proc/net/udp") {
-        Ok(sockets) => !sockets.contains(&format!(": 0100007F:{:04X} ", address.port())),
-        Err(_) => UdpSocket::bind(address).is_ok(),
-    };
-    is_unused_by_udp && tcp.bind(address).is_ok()
-}
-
-/// A port of loopback that nobody uses over TCP or UDP. It lies below the ports that the system assigns by itself.
-pub fn free_port() -> u16 {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    const PORTS: u16 = 10_000;
-    let first = (std::process::id() as u16).wrapping_mul(64);
-    let mut ports = (0..PORTS).map(|_| 20_000 + first.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed)) % PORTS);
-    ports.find(|port| take_port(*port).is_some()).expect("no port is free, or 127.255.0.1 is not a loopback address")
-}
 
 /// An address of loopback with a [`free_port`].
 pub fn free_address() -> SocketAddr {

@@ -16,8 +16,9 @@ use waystation::node::{Node, StartError};
 use super::backends::Store;
 use super::clock::{Clock, NodeThread, STOPPABLE_CLOCK};
 use super::cluster::{all_catch_up, all_meet};
+use super::launch::ANY_PORTS;
 use super::tls::choose_provider;
-use super::{LONG_TIMEOUT, as_settings, until, within};
+use super::{DEFAULTS, LONG_TIMEOUT, as_settings, until, within};
 
 /// Numbers nodes and clusters, so that no node joins the cluster of another test that used its port before.
 static NEXT: AtomicUsize = AtomicUsize::new(1);
@@ -28,21 +29,11 @@ const READERS: usize = 512;
 /// Longest wait for the threads of a dropped node. Only those that a test has blocked take so long.
 const DROP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Settings of every node: free ports, and limits that no test reaches by accident.
-const DEFAULTS: &[(&str, &str)] = &[
-    ("RELAY_LISTEN_ADDR", "127.0.0.1:0"),
-    ("RELAY_GRPC_ADDR", "127.0.0.1:0"),
-    ("RELAY_GOSSIP_ADDR", "127.0.0.1:0"),
-    ("RELAY_ADMIN_ADDR", "127.0.0.1:0"),
-    ("RELAY_VAULT_RATE_LIMIT", "1000000"),
+/// The limits that are raised for a node in this process, besides those in [`DEFAULTS`].
+const LIMITS: &[(&str, &str)] = &[
     ("RELAY_RATE_LIMIT", "1000000"),
     ("RELAY_RECOVERY_RATE_LIMIT", "1000000"),
-    ("RELAY_ADDRESS_RATE_LIMIT", "1000000"),
-    ("RELAY_CONNECTION_RATE_LIMIT", "1000000"),
     ("RELAY_ADDRESS_MAX_CONNECTIONS", "10000"),
-    ("RELAY_DRAIN_TIMEOUT_SECS", "30"),
-    ("RELAY_P2P_ENABLED", "false"),
-    ("RELAY_TURN_EXTERNAL", "true"),
 ];
 
 /// A node that serves on loopback until it is dropped, which kills it.
@@ -107,7 +98,7 @@ impl TestNode {
     /// A node with all of these as they are.
     pub async fn named(node: &str, cluster: &str, seeds: &str, settings: &[(&str, &str)]) -> Self {
         let named = [("RELAY_NODE_ID", node), ("RELAY_CLUSTER_ID", cluster), ("RELAY_CLUSTER_SEEDS", seeds)];
-        let given = [DEFAULTS, &named, settings].concat();
+        let given = [ANY_PORTS, DEFAULTS, LIMITS, &named, settings].concat();
         let store = Store::new(&given);
         let settings = given.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         let (runtime, thread) = if given.contains(&STOPPABLE_CLOCK) {

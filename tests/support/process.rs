@@ -5,28 +5,13 @@ use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
-use tempfile::TempDir;
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, waitid};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 
 use super::backends::Store;
-use super::release::CURRENT;
-use super::{LONG_TIMEOUT, free_address, in_time, within};
-
-/// Settings of every process. Only ports and limits differ from the defaults.
-const DEFAULTS: &[(&str, &str)] = &[
-    ("RELAY_LISTEN_ADDR", "127.0.0.1:0"),
-    ("RELAY_GRPC_ADDR", "127.0.0.1:0"),
-    ("RELAY_ADMIN_ADDR", "127.0.0.1:0"),
-    ("RELAY_P2P_ENABLED", "false"),
-    ("RELAY_TURN_EXTERNAL", "true"),
-    ("RELAY_LOG_LEVEL", "error"),
-    ("RELAY_VAULT_RATE_LIMIT", "1000000"),
-    ("RELAY_ADDRESS_RATE_LIMIT", "1000000"),
-    ("RELAY_CONNECTION_RATE_LIMIT", "1000000"),
-    ("RELAY_DRAIN_TIMEOUT_SECS", "30"),
-];
+use super::launch::{CURRENT, Running};
+use super::{DEFAULTS, LONG_TIMEOUT, as_settings, free_address, in_time, within};
 
 /// A running process; killed when dropped.
 pub struct Process {
@@ -34,10 +19,9 @@ pub struct Process {
     pub public: SocketAddr,
     /// Where other nodes gossip with it.
     pub gossip: SocketAddr,
-    child: Child,
+    running: Running,
     lines: Lines<BufReader<ChildStdout>>,
     log: Option<Lines<BufReader<ChildStderr>>>,
-    _folder: Option<TempDir>,
 }
 
 impl Process {
@@ -75,28 +59,34 @@ impl Process {
 
     /// Starts the binary, and kills it after this time, whether it is ready or not.
     pub async fn start_and_kill(settings: &[(&str, &str)], after: Duration) {
-        let (mut child, _folder) = spawn(Command::new(CURRENT), settings, free_address(), Stdio::inherit());
+        let mut process = Self::spawn(Command::new(CURRENT), settings, Stdio::inherit());
         tokio::time::sleep(after).await;
-        within(LONG_TIMEOUT, "the process ends", child.kill()).await.unwrap();
+        process.sigkill();
+        process.ended().await;
     }
 
     /// Starts the binary, and does not wait until it serves. Only its settings have its address. [`Process::log_line`]
     /// reads its log.
     pub fn launch_with_log(settings: &[(&str, &str)]) -> Self {
-        let gossip = free_address();
-        let (mut child, _folder) = spawn(Command::new(CURRENT), settings, gossip, Stdio::piped());
-        let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let log = child.stderr.take().map(|log| BufReader::new(log).lines());
-        Self { public: ([127, 0, 0, 1], 0).into(), gossip, child, lines, log, _folder }
+        Self::spawn(Command::new(CURRENT), settings, Stdio::piped())
+    }
+
+    /// The same with any command that runs the binary, and any place for its log.
+    pub fn spawn(mut command: Command, settings: &[(&str, &str)], log: Stdio) -> Self {
+        let (gossip, store) = (free_address(), Store::new(settings));
+        let own = [("RELAY_LOG_LEVEL", "error"), ("RELAY_GOSSIP_ADDR", &gossip.to_string())];
+        let settings = [DEFAULTS, &own, settings, &as_settings(&store.settings)].concat();
+        command.env_clear().stdout(Stdio::piped()).stderr(log);
+        let mut running = Running::node(command.as_std_mut(), &settings, store.folder).unwrap();
+        let lines = BufReader::new(ChildStdout::from_std(running.child.stdout.take().unwrap()).unwrap()).lines();
+        let log = running.child.stderr.take().map(|log| BufReader::new(ChildStderr::from_std(log).unwrap()).lines());
+        Self { public: ([127, 0, 0, 1], 0).into(), gossip, running, lines, log }
     }
 
     async fn launch(command: Command, settings: &[(&str, &str)], log: Stdio) -> Self {
-        let gossip = free_address();
-        let (mut child, _folder) = spawn(command, settings, gossip, log);
-        let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let log = child.stderr.take().map(|log| BufReader::new(log).lines());
-        let public = within(LONG_TIMEOUT, "the process prints its address", async {
-            while let Some(line) = lines.next_line().await.unwrap() {
+        let mut process = Self::spawn(command, settings, log);
+        process.public = within(LONG_TIMEOUT, "the process prints its address", async {
+            while let Some(line) = process.lines.next_line().await.unwrap() {
                 if let Some(address) = line.strip_prefix("DCP Relay running on ") {
                     return address.parse().unwrap();
                 }
@@ -104,7 +94,7 @@ impl Process {
             panic!("the process ended before it served");
         })
         .await;
-        Self { public, gossip, child, lines, log, _folder }
+        process
     }
 
     /// The next line on its standard output; `None` when it has ended.
@@ -129,43 +119,39 @@ impl Process {
 
     /// Starts a drain.
     pub fn sigterm(&self) {
-        self.signal(Signal::TERM);
+        self.running.signal(Signal::TERM).unwrap();
     }
 
     /// Has it read its settings again.
     pub fn sighup(&self) {
-        self.signal(Signal::HUP);
+        self.running.signal(Signal::HUP).unwrap();
     }
 
     /// Kills it.
     pub fn sigkill(&self) {
-        self.signal(Signal::KILL);
+        self.running.signal(Signal::KILL).unwrap();
     }
 
     /// Pauses it, and waits until all its threads stand still. Until then they may answer what is sent to them.
     pub fn sigstop(&self) {
-        self.signal(Signal::STOP);
-        let pid = pid(&self.child);
+        self.running.signal(Signal::STOP).unwrap();
+        let pid = Pid::from_child(&self.running.child);
         waitid(WaitId::Pid(pid), WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT).unwrap();
     }
 
     /// Resumes it.
     pub fn sigcont(&self) {
-        self.signal(Signal::CONT);
+        self.running.signal(Signal::CONT).unwrap();
     }
 
     /// Waits until it has ended.
     pub async fn ended(&mut self) -> ExitStatus {
-        within(LONG_TIMEOUT, "the process ends", self.child.wait()).await.unwrap()
+        within(LONG_TIMEOUT, "the process ends", self.running.ended()).await.unwrap()
     }
 
     /// What the kernel says of it in `/proc/PID/status`.
     pub fn kernel_status(&self) -> String {
-        std::fs::read_to_string(format!("/proc/{}/status", self.child.id().unwrap())).unwrap()
-    }
-
-    fn signal(&self, signal: Signal) {
-        kill_process(pid(&self.child), signal).unwrap();
+        std::fs::read_to_string(format!("/proc/{}/status", self.running.id())).unwrap()
     }
 }
 
@@ -174,19 +160,9 @@ pub fn pid(child: &Child) -> Pid {
     Pid::from_raw(child.id().unwrap().cast_signed()).unwrap()
 }
 
-fn spawn(mut command: Command, settings: &[(&str, &str)], gossip: SocketAddr, log: Stdio) -> (Child, Option<TempDir>) {
-    let store = Store::new(settings);
-    let child = command
-        .env_clear()
-        .envs(DEFAULTS.iter().copied())
-        .env("RELAY_GOSSIP_ADDR", gossip.to_string())
-        .envs(settings.iter().copied())
-        .envs(store.settings)
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(log)
-        .kill_on_drop(true)
-        .spawn()
-        .unwrap();
-    (child, store.folder)
+/// A command of the binary, without input and with an empty environment. It is killed when dropped.
+pub fn waystation(arguments: &[&str]) -> Command {
+    let mut command = Command::new(CURRENT);
+    command.args(arguments).env_clear().stdin(Stdio::null()).kill_on_drop(true);
+    command
 }

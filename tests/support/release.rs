@@ -2,8 +2,7 @@
 
 use std::process::Command;
 
-/// The binary of this version.
-pub const CURRENT: &str = env!("CARGO_BIN_EXE_waystation");
+pub use super::launch::CURRENT;
 
 /// Returns the path of the released binary. It must report another version than this one, because an upgrade from a
 /// binary to itself cannot show an incompatibility.

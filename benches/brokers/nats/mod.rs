@@ -38,7 +38,7 @@ impl Nats {
 
     /// Starts the servers that this work needs.
     pub fn start(&self, work: Work) -> anyhow::Result<Broker> {
-        let route_ports = (0..work.nodes()).map(|_| free_port()).collect::<Result<Vec<_>, _>>()?;
+        let route_ports = (0..work.nodes()).map(|_| free_port()).collect::<Vec<_>>();
         let mut nodes = Vec::new();
         for (index, port) in route_ports.iter().enumerate() {
             let name = server_name(index);
@@ -68,7 +68,7 @@ impl Nats {
 
     /// Starts a server, with `further` appended to its configuration file.
     pub fn serve(&self, further: &str) -> anyhow::Result<Server> {
-        let (port, plain) = (free_port()?, local(free_port()?));
+        let (port, plain) = (free_port(), local(free_port()));
         let (path, websocket) = (self.files.path().join(format!("{port}.conf")), local(port));
         fs::write(
             &path,

@@ -14,7 +14,7 @@ use crate::servers::{Server, UNLIMITED_MAILBOXES, free_port, local};
 impl Broker {
     /// Starts nodes of this binary, without limits. They have a secret, so their links use TLS.
     pub fn relay(binary: &Path, work: Work) -> anyhow::Result<Self> {
-        let (secret, gossip) = (hex::encode(rand::random::<[u8; 32]>()), free_port()?);
+        let (secret, gossip) = (hex::encode(rand::random::<[u8; 32]>()), free_port());
         let start = |gossip, seeds: &str| {
             let settings = [
                 ("RELAY_CLUSTER_SECRET", &*secret),
@@ -26,7 +26,7 @@ impl Broker {
         };
         let mut nodes = vec![start(gossip, "")?];
         for _ in 1..work.nodes() {
-            nodes.push(start(free_port()?, &local(gossip))?);
+            nodes.push(start(free_port(), &local(gossip))?);
         }
         let name = binary.file_name().unwrap_or_default().to_string_lossy().into_owned();
         Ok(Self { name, kind: Kind::Relay, nodes })

@@ -5,6 +5,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 
 use crate::support::admin::{printed, run};
 use crate::support::metrics::metric_is;
+use crate::support::process::waystation;
 use crate::support::{Process, TestMailbox, TestNode, TestVault, as_settings, free_address, id, in_time};
 
 fn lines(text: &str) -> Vec<Value> {
@@ -81,8 +82,7 @@ async fn the_error_of_the_node_is_printed_unchanged() {
 #[tokio::test]
 async fn a_watch_prints_changes_as_they_happen() {
     let nodes = TestNode::cluster(2, &[]).await;
-    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_waystation"));
-    command.args(["admin", "members", "--watch", "--addr", &nodes[0].node().admin.to_string()]).kill_on_drop(true);
+    let mut command = waystation(&["admin", "members", "--watch", "--addr", &nodes[0].node().admin.to_string()]);
     let mut child = command.stdout(std::process::Stdio::piped()).spawn().unwrap();
     let mut printed = BufReader::new(child.stdout.take().unwrap()).lines();
     let mut line = async || in_time("a line", printed.next_line()).await.unwrap().unwrap();

@@ -13,11 +13,12 @@ use waystation::edge::admin::proto::{DescribeNodeRequest, ListMetricsRequest};
 use waystation::observe::metrics::Call;
 
 use crate::support::admin::admin;
+use crate::support::process::waystation;
 use crate::support::{TestMailbox, TestNode, TestVault, free_address, get, http, id, in_time, until, until_async};
 
 fn command(node: SocketAddr, arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_waystation"));
-    command.env_clear().args(["console", "--addr", &node.to_string()]).args(arguments).kill_on_drop(true);
+    let mut command = waystation(&["console", "--addr", &node.to_string()]);
+    command.args(arguments);
     command
 }
 

@@ -19,11 +19,11 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::{EncodingKey, Header};
 use serde_json::{Value, json};
-use tokio::process::Command;
 use waystation::platform::time::now;
 
 use crate::support::application::Application;
 use crate::support::mailbox::{proof, with};
+use crate::support::process::waystation;
 use crate::support::{Reply, Socket, http, id};
 
 pub const SECRET: (&str, &str) = ("RELAY_AUTH_SECRET", "the secret of the application, long enough");
@@ -52,8 +52,7 @@ fn jwt(header: &Value, changes: Value, sign: impl Fn(&[u8]) -> Vec<u8>) -> Strin
 async fn check(settings: &[(&str, &str)], input: &str, expected: &[&str]) {
     let mut file = tempfile::tempfile().unwrap();
     file.write_all(input.as_bytes()).and_then(|()| file.rewind()).unwrap();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_waystation"));
-    let output = command.args(["token", "check"]).envs(settings.iter().copied()).stdin(file).output().await.unwrap();
+    let output = waystation(&["token", "check"]).envs(settings.iter().copied()).stdin(file).output().await.unwrap();
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     assert!(expected.iter().all(|part| text.contains(part)), "{text}");
     assert_eq!(output.status.code(), Some(i32::from(expected[0] != "admitted")), "{text}");

@@ -1,10 +1,10 @@
 //! Tokens that list the services for which they are good.
 
 use serde_json::{Value, json};
-use tokio::process::Command;
 
 use super::{SECRET, call, check, expect_close, mailbox, signed_with, socket, token, verdict};
 use crate::support::application::{Application, handshake};
+use crate::support::process::waystation;
 use crate::support::{TestNode, VAULT, envelope, id};
 
 fn listing(services: impl Into<Value>) -> String {
@@ -59,8 +59,8 @@ async fn a_websocket_needs_the_service_that_it_uses_also_when_it_renews() {
 
 #[tokio::test]
 async fn the_command_issues_and_shows_the_list() {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_waystation"));
-    command.args(["token", "--subject", "ann", "--services", "libp2p,mailbox"]).envs([SECRET]);
+    let mut command = waystation(&["token", "--subject", "ann", "--services", "libp2p,mailbox"]);
+    command.envs([SECRET]);
     let issued = String::from_utf8(command.output().await.unwrap().stdout).unwrap();
     check(&[SECRET], &issued, &["admitted", "[mailbox,p2p]"]).await;
     assert!(!command.args(["--services", "mail"]).output().await.unwrap().status.success());

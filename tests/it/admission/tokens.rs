@@ -2,13 +2,13 @@
 //! metrics.
 
 use serde_json::json;
-use tokio::process::Command;
 use waystation::platform::time::now;
 
 use super::{SECRET, expect_close, mailbox, signed_with, socket, token, verdict};
 use crate::node::traces::collector;
 use crate::support::mailbox::with;
 use crate::support::metrics::count;
+use crate::support::process::waystation;
 use crate::support::{Process, TestNode, get, id, in_time};
 
 const STRICT: [(&str, &str); 3] =
@@ -82,9 +82,11 @@ async fn a_connection_ends_with_its_token_unless_it_sends_a_new_one_of_its_subje
 #[tokio::test]
 async fn the_command_makes_a_token_that_nodes_with_its_settings_admit() {
     let run = async |settings: &[(&str, &str)], ttl: &str| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_waystation"));
-        command.args(["token", "--subject", "first", "--ttl", ttl]).envs(settings.iter().copied());
-        command.output().await.unwrap()
+        waystation(&["token", "--subject", "first", "--ttl", ttl])
+            .envs(settings.iter().copied())
+            .output()
+            .await
+            .unwrap()
     };
     let node = TestNode::start(&STRICT).await;
     let printed = String::from_utf8(run(&STRICT, "1h30m").await.stdout).unwrap();

@@ -6,16 +6,9 @@ use std::process::Stdio;
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
-use tokio::process::Command;
 
-use crate::support::process::pid;
+use crate::support::process::{pid, waystation};
 use crate::support::{LONG_TIMEOUT, get, within};
-
-fn demo() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_waystation"));
-    command.env_clear().arg("demo").stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
-    command
-}
 
 /// Waits until the console shows the nodes in these states, and traffic of all four services.
 async fn shows(console: SocketAddr, states: [&str; 3]) {
@@ -33,7 +26,7 @@ async fn shows(console: SocketAddr, states: [&str; 3]) {
 
 #[tokio::test]
 async fn with_once_the_demo_ends_after_one_request() {
-    let output = within(LONG_TIMEOUT, "the demo ends", demo().arg("--once").output()).await.unwrap();
+    let output = within(LONG_TIMEOUT, "the demo ends", waystation(&["demo", "--once"]).output()).await.unwrap();
     let printed = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success() && printed.contains("a vault on node 1 answered"), "{output:?}");
 }
@@ -41,7 +34,7 @@ async fn with_once_the_demo_ends_after_one_request() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn traffic_goes_on_while_a_node_is_stopped_and_started_again() {
-    let mut demo = demo().spawn().unwrap();
+    let mut demo = waystation(&["demo"]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut keyboard = demo.stdin.take().unwrap();
     let mut lines = BufReader::new(demo.stdout.take().unwrap()).lines();
     let console = loop {

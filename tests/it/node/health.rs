@@ -5,6 +5,7 @@ use waystation::observe::problems::Kind;
 use waystation::wire::dcp::time;
 
 use crate::support::admin::{LONG_DRAIN, admin};
+use crate::support::process::waystation;
 use crate::support::{
     Process, TestAgent, TestNode, TestVault, VAULT, free_address, get, in_time, is_open, on_disk, one_of_each,
     until_async,
@@ -83,9 +84,7 @@ async fn the_health_command_names_each_node_that_has_a_problem() {
     let nodes = [start().await, start().await];
     let urls = nodes.each_ref().map(|node| format!("http://{}/problems", node.node().figures.unwrap()));
     let check = async |wait: &str| {
-        let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_waystation"));
-        command.env_clear().args(["health", "--wait", wait]).args(&urls);
-        in_time("the command ends", command.output()).await.unwrap()
+        in_time("the command ends", waystation(&["health", "--wait", wait]).args(&urls).output()).await.unwrap()
     };
     assert_eq!(check("20").await.stdout, b"ok\nok\n");
     nodes[1].node().metrics.problems.raise(Kind::ClockWrong, "test", "the clock is wrong");

@@ -8,6 +8,7 @@ use waystation::observe::metrics::Reloads;
 use waystation::wire::dcp::time;
 
 use crate::support::metrics::{counter_is, metric_is};
+use crate::support::process::waystation;
 use crate::support::{
     Reply, SEED, TestAgent, TestMailbox, TestNode, TestVault, VAULT, envelope, exchange, get, http, id, in_time,
     on_disk, one_of_each,
@@ -234,8 +235,8 @@ async fn clients_cannot_crowd_out_probes_on_the_second_port() {
     assert_eq!(get(port, "/health").await.expect(200)["connections"], 1);
     assert_eq!(get(port, "/ready").await.expect(200)["ready"], true);
     let check = async |more: &[&str]| {
-        let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_waystation"));
-        command.env_clear().env("RELAY_METRICS_ADDR", port.to_string()).arg("health").args(more);
+        let mut command = waystation(&["health"]);
+        command.env("RELAY_METRICS_ADDR", port.to_string()).args(more);
         let output = in_time("the command ends", command.output()).await.unwrap();
         (output.status.code(), String::from_utf8(output.stdout).unwrap())
     };

@@ -13,6 +13,7 @@ use crate::support::federation::two_clusters;
 use crate::support::mailbox::proven_id;
 use crate::support::metrics::metric_is;
 use crate::support::offload::{acknowledge, blobs, fill, numbers, read};
+use crate::support::process::waystation;
 use crate::support::turn::{TURN_SECRET, TurnClient, TurnPorts};
 use crate::support::{
     Process, SEED, Socket, TestAgent, TestMailbox, TestNode, TestVault, VAULT, envelope, exchange, free_address, get,
@@ -108,8 +109,8 @@ async fn the_log_says_what_is_served_and_why_a_client_was_refused() {
 
 #[tokio::test]
 async fn check_config_names_a_contradiction() {
-    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_waystation"));
-    command.env_clear().envs([TURN_ONLY, ("RELAY_TURN_ENABLED", "false")]).arg("check-config");
+    let mut command = waystation(&["check-config"]);
+    command.envs([TURN_ONLY, ("RELAY_TURN_ENABLED", "false")]);
     let output = in_time("the command ends", command.output()).await.unwrap();
     let said = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(64));

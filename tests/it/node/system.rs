@@ -7,37 +7,28 @@ use std::os::unix::net::UnixStream;
 use std::process::Stdio;
 
 use futures::future::join_all;
-use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio::process::{Child, Command};
+use tokio::process::Command;
 use waystation::admin_client::AdminClient;
 use waystation::edge::admin::proto::SetLogFilterRequest;
 
 use crate::support::admin::channel;
+use crate::support::launch::{CURRENT, Running};
+use crate::support::process::waystation;
 use crate::support::{
-    LONG_TIMEOUT, Process, SEED, TestAgent, TestVault, VAULT, free_address, get, http, in_time, is_open, until_async,
+    DEFAULTS, LONG_TIMEOUT, Process, SEED, TestAgent, TestVault, VAULT, free_address, get, http, is_open, until_async,
     within,
 };
 
-const BINARY: &str = env!("CARGO_BIN_EXE_waystation");
+const IN_MEMORY: (&str, &str) = ("RELAY_STORAGE_BACKEND", "memory");
 
 /// Signals after which a node goes on. 34 and 64 are the first and the last for real time.
 const IGNORED: [&str; 12] =
     ["HUP", "PIPE", "USR1", "USR2", "ALRM", "VTALRM", "PROF", "IO", "STKFLT", "XFSZ", "34", "64"];
 
-/// Runs `program` with the settings of a node that serves clients at `address`.
-fn command(program: &str, address: SocketAddr) -> Command {
-    let mut command = Command::new(program);
-    let any_port = ["RELAY_GRPC_ADDR", "RELAY_GOSSIP_ADDR", "RELAY_ADMIN_ADDR"].map(|name| (name, "127.0.0.1:0"));
-    command
-        .env_clear()
-        .envs(any_port)
-        .envs([("RELAY_STORAGE_BACKEND", "memory"), ("RELAY_P2P_ENABLED", "false"), ("RELAY_TURN_EXTERNAL", "true")])
-        .env("RELAY_LISTEN_ADDR", address.to_string())
-        .env("RELAY_LOG_LEVEL", "error")
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .kill_on_drop(true);
-    command
+/// Starts a node that serves clients at `address`, and whose standard output nobody reads.
+fn start(address: SocketAddr, output: impl Into<Stdio>) -> Running {
+    let own = [IN_MEMORY, ("RELAY_LISTEN_ADDR", &address.to_string()), ("RELAY_LOG_LEVEL", "error")];
+    Running::node(waystation(&[]).stdout(output).as_std_mut(), &[DEFAULTS, &own].concat(), None).unwrap()
 }
 
 async fn is_ready(address: SocketAddr) {
@@ -45,23 +36,23 @@ async fn is_ready(address: SocketAddr) {
     until_async("the node is ready", async || get(address, "/ready").await.status == 200).await;
 }
 
-fn signal(node: &Child, name: &str) {
-    let pid = node.id().unwrap().to_string();
+fn signal(node: &Running, name: &str) {
+    let pid = node.id().to_string();
     // Not every system has a program `kill`, and only Bash's command of that name knows all signals.
     let sent = std::process::Command::new("bash").args(["-c", "kill -s $0 $1", name, &pid]).status().unwrap();
     assert!(sent.success(), "{name} was not sent");
 }
 
 /// Waits until the node has ended, which must be a success.
-async fn ends(mut node: Child, why: &str) {
-    let status = within(LONG_TIMEOUT, "the process ends", node.wait()).await.unwrap();
+async fn ends(mut node: Running, why: &str) {
+    let status = within(LONG_TIMEOUT, "the process ends", node.ended()).await.unwrap();
     assert!(status.success(), "{why}: {status}");
 }
 
 #[tokio::test]
 async fn unrelated_signals_do_not_end_a_node() {
     let address = free_address();
-    let node = command(BINARY, address).spawn().unwrap();
+    let node = start(address, Stdio::null());
     is_ready(address).await;
     for name in IGNORED {
         signal(&node, name);
@@ -75,7 +66,7 @@ async fn unrelated_signals_do_not_end_a_node() {
 async fn signals_to_stop_let_a_node_finish_its_requests() {
     join_all(["TERM", "INT", "QUIT", "PWR", "XCPU"].map(async |name| {
         let address = free_address();
-        let node = command(BINARY, address).spawn().unwrap();
+        let node = start(address, Stdio::null());
         is_ready(address).await;
         let mut vault = TestVault::registered(address, VAULT, SEED).await;
         let mut agent = TestAgent::connect(address).await;
@@ -126,7 +117,7 @@ async fn a_node_with_a_blocked_standard_output_serves_and_stops() {
     full.set_nonblocking(false).unwrap();
     for (output, state) in [(closed, "closed"), (full, "full")] {
         let address = free_address();
-        let node = command(BINARY, address).stdout(OwnedFd::from(output)).spawn().unwrap();
+        let node = start(address, OwnedFd::from(output));
         is_ready(address).await;
         signal(&node, "TERM");
         ends(node, state).await;
@@ -140,14 +131,13 @@ async fn a_node_without_ipv6_opens_its_ports_for_libp2p_peers_without_a_time_out
     const NETWORK: &str = "ip link set lo up && { ip -6 address flush dev lo; exec \"$0\"; }";
     let probe = Command::new("unshare").args(["-rn", "ip", "link", "set", "lo", "up"]).output().await.unwrap();
     assert!(probe.status.success(), "no network namespace: {}", String::from_utf8_lossy(&probe.stderr));
-    let mut node = command("unshare", free_address());
-    node.args(["-rn", "/bin/sh", "-c", NETWORK, BINARY])
-        .envs([("RELAY_P2P_ENABLED", "true"), ("RELAY_LOG_LEVEL", "info")]);
-    let mut node = node.stderr(Stdio::piped()).spawn().unwrap();
-    let mut lines = BufReader::new(node.stderr.take().unwrap()).lines();
+    let mut unshare = Command::new("unshare");
+    unshare.args(["-rn", "/bin/sh", "-c", NETWORK, CURRENT]);
+    let settings = [IN_MEMORY, ("RELAY_P2P_ENABLED", "true"), ("RELAY_LOG_LEVEL", "info")];
+    let mut node = Process::spawn(unshare, &settings, Stdio::piped());
     let mut log = String::new();
     while !log.contains(" serving ") {
-        let line = in_time("the node logs a line", lines.next_line()).await.unwrap().expect(&log);
+        let line = node.log_line().await.expect(&log);
         log.push_str(&line);
     }
     assert!(log.contains("no IPv6") && !log.contains("could not open all addresses"), "{log}");

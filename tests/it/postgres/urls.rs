@@ -1,16 +1,16 @@
 //! Whole nodes with URLs as operators give them: through a pooler, from a file that changes, and with mistakes.
 
-use std::process::Stdio;
-
-use tokio::process::Command;
 use tokio::task::block_in_place;
 
 use crate::support::admin::printed;
+use crate::support::launch::ANY_PORTS;
 use crate::support::metrics::metric_is;
 use crate::support::postgres::pgbouncer::PgBouncer;
 use crate::support::postgres::{PASSWORD, Server, new_schema, shared};
+use crate::support::process::waystation;
 use crate::support::{
-    LONG_TIMEOUT, Process, SEED, TestMailbox, TestNode, TestVault, VAULT, free_address, id, until_async, within,
+    DEFAULTS, LONG_TIMEOUT, Process, SEED, TestMailbox, TestNode, TestVault, VAULT, free_address, id, until_async,
+    within,
 };
 
 const BACKEND: (&str, &str) = ("RELAY_STORAGE_BACKEND", "postgres");
@@ -94,15 +94,9 @@ async fn a_node_that_cannot_connect_says_why_in_one_line_without_the_password() 
         ("serve", format!("{url}?sslmod=require"), "sslmod is not supported"),
         ("check-config", url.replace("postgres://", "postgres:/"), "must begin with postgres://"),
     ] {
-        let mut node = Command::new(env!("CARGO_BIN_EXE_waystation"));
-        node.arg(command).env_clear().env("RELAY_DATA_DIR", directory.path()).stdin(Stdio::null()).kill_on_drop(true);
-        node.envs(["LISTEN", "GRPC", "GOSSIP", "ADMIN"].map(|port| (format!("RELAY_{port}_ADDR"), "127.0.0.1:0")));
-        node.envs([
-            BACKEND,
-            ("RELAY_POSTGRES_URL", &url),
-            ("RELAY_P2P_ENABLED", "false"),
-            ("RELAY_TURN_EXTERNAL", "true"),
-        ]);
+        let mut node = waystation(&[command]);
+        node.envs([ANY_PORTS, DEFAULTS, &[BACKEND, ("RELAY_POSTGRES_URL", &url)]].concat());
+        node.env("RELAY_DATA_DIR", directory.path());
         let output = within(LONG_TIMEOUT, "the process ends", node.output()).await.unwrap();
         let shown = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert!(!output.status.success() && !shown.contains(PASSWORD), "{shown}");

@@ -9,6 +9,7 @@ use crate::support::backends::{apply, on_both_backends};
 use crate::support::cluster::{SECRET, all_meet, kill};
 use crate::support::federation::two_clusters;
 use crate::support::mailbox::proof;
+use crate::support::process::waystation;
 use crate::support::{TestNode, on_disk, postgres};
 
 const EVACUATE: &[&str] = &["drain", "--evacuate", "--watch"];
@@ -45,8 +46,8 @@ async fn they_come_back_with_a_backup() {
     let key = setup.subscribe(&node, 1).await;
     printed(node.node().admin, &["backup", "monday"]).await;
     node.stop().await;
-    let mut restore = tokio::process::Command::new(env!("CARGO_BIN_EXE_waystation"));
-    restore.arg("restore").arg(lost.path().join("backups/monday")).env("RELAY_DATA_DIR", new.path());
+    let mut restore = waystation(&["restore"]);
+    restore.arg(lost.path().join("backups/monday")).env("RELAY_DATA_DIR", new.path());
     assert!(restore.output().await.unwrap().status.success());
     let node = setup.start(&new, &[]).await;
     setup.expect_kept(&node, &key).await;
