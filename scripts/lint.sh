@@ -1,15 +1,14 @@
 #!/usr/bin/env bash
 # Check what the Rust compiler does not see. The linters are fetched once, by micromamba, pip and npm.
 #
-# Every file that git does not ignore is checked, unless the configuration of its linter lists it: ruff.toml,
-# .shellcheckignore, scripts/lint/eslint.config.js. Types are checked in all that lies outside tests/, and in
-# the tests of the library, the chat, tokens, the sources and the soak there. The library, in clients/js, has its own
-# configuration.
+# Every file that git does not ignore is checked, unless scripts/lint/eslint.config.js lists it. Types are checked in all
+# that lies outside tests/, and in some of the suites there. The library, in clients/js, has its own configuration.
 #
 # usage: lint.sh CHECK…
 #   CHECK   shell, python, javascript, typescript, workflows, dependencies or advisories
 set -euo pipefail
 cd "$(dirname "$0")/.."
+. scripts/tools/paths.sh
 
 ACTIONLINT=1.7.12
 CARGO_DENY=0.19.0
@@ -22,7 +21,7 @@ fail() { say "$*"; exit 1; }
 # Puts a program of conda-forge on the PATH.
 use() {
     local folder
-    folder=$(scripts/tools/conda.sh "$@")
+    folder=$(scripts/tools/conda.sh "$@") || exit
     PATH=$folder:$PATH
 }
 
@@ -41,35 +40,18 @@ shell_scripts() {
 
 check_shell() {
     use shellcheck $SHELLCHECK
-    shell_scripts | grep -vxFf .shellcheckignore | xargs -d '\n' shellcheck
+    shell_scripts | xargs -d '\n' shellcheck
 }
 
 check_python() {
-    local modules libraries playwright jwt aioice
-    modules=$(scripts/tools/python.sh scripts/lint/requirements.txt)
-    libraries=$(scripts/tools/python.sh examples/requirements.txt)
-    "$modules/bin/ruff" check --no-cache --quiet
-    { files '*.py' ':!tests' && files tests/harness/report.py; } |
-        PYTHONPATH=$modules:$libraries xargs -d '\n' --no-run-if-empty python3 -m mypy --strict --cache-dir /dev/null
-    # These import older helpers, which are not checked.
-    # Each has a main.py, so mypy cannot check them together.
-    for program in tests/sources tests/attachments; do
-        MYPYPATH=tests/harness PYTHONPATH=$modules python3 -m mypy --strict --cache-dir /dev/null --follow-imports silent $program
-    done
-    MYPYPATH=tests/harness:tests/nemesis PYTHONPATH=$modules \
-        python3 -m mypy --strict --cache-dir /dev/null --follow-imports silent --allow-untyped-calls tests/overload
-    playwright=$(scripts/tools/python.sh tests/console/requirements.txt)
-    files 'tests/client/*.py' 'tests/nemesis/*library*.py' |
-        MYPYPATH=tests/client:tests/nemesis:tests/harness:tests/console PYTHONPATH=$modules:$playwright xargs -d '\n' \
-            python3 -m mypy --strict --cache-dir /dev/null --follow-imports silent --allow-untyped-calls
-    jwt=$(scripts/tools/python.sh tests/examples/requirements.txt)
-    files 'tests/examples/chat*.py' tests/examples/tokens.py |
-        MYPYPATH=tests/examples:tests/harness:tests/client PYTHONPATH=$modules:$libraries:$playwright:$jwt \
-            xargs -d '\n' python3 -m mypy --strict --cache-dir /dev/null --follow-imports silent
-    aioice=$(scripts/tools/python.sh tests/webrtc/requirements.txt)
-    files 'tests/soak/*.py' |
-        MYPYPATH=tests/soak:tests/harness:tests/webrtc:tests/nemesis PYTHONPATH=$modules:$aioice xargs -d '\n' \
-            python3 -m mypy --strict --cache-dir /dev/null --follow-imports silent --allow-untyped-calls
+    local mypy=(scripts/python.sh -m mypy --strict --cache-dir "$target/mypy")
+    scripts/python.sh -m ruff check --no-cache --quiet
+    files '*.py' ':!tests' | xargs -d '\n' "${mypy[@]}"
+    # Test functions need no annotations, and these files import older helpers, which are not checked.
+    files tests/{attachments,client,harness,overload,soak,sources}/'*.py' \
+        'tests/nemesis/*library*.py' tests/examples/{'*chat*','*tokens',conversation}.py |
+        xargs -d '\n' "${mypy[@]}" --cache-dir "$target/mypy-tests" --follow-imports silent \
+            --allow-untyped-calls --allow-untyped-defs --allow-incomplete-defs
 }
 
 check_javascript() {
@@ -115,8 +97,13 @@ check_advisories() {
 }
 
 [ $# -gt 0 ] || fail "usage: lint.sh CHECK…"
+# One run shows all findings, so a linter that fails only sets the exit code.
+status=0
+set +e -o errtrace
+trap status=1 ERR
 for check in "$@"; do
     declare -F "check_$check" >/dev/null || fail "there is no check '$check'; the first lines of $0 list them"
     say "$check"
     "check_$check"
 done
+[ $status = 0 ]

@@ -27,6 +27,11 @@ jobs:
           persist-credentials: false
       - run: make release-check
 
+  # Nothing is pushed or published before all suites have passed.
+  suites:
+    needs: check
+    uses: ./.github/workflows/ci.yml
+
   # The Mac only compiles the small client. The next job packs it, because the scripts need GNU's tools.
   macos:
     needs: check
@@ -101,7 +106,7 @@ jobs:
           if-no-files-found: error
 
   image:
-    needs: packages
+    needs: [packages, suites]
     strategy:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
