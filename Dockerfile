@@ -40,21 +40,24 @@ RUN scripts/tools/manifests.sh /manifests
 FROM ${RUST} AS build
 ENV XDG_CACHE_HOME=/cache CARGO_PROFILE_RELEASE_STRIP=symbols
 WORKDIR /source
-# RocksDB needs no more than these files, so it is compiled again only if they change.
+COPY deploy/debian/require.sh deploy/debian/
+COPY scripts/prepare.sh scripts/
+RUN scripts/prepare.sh
+# RocksDB needs no more than these files and stays in /cache, so it is compiled again only if they change.
 COPY Cargo.toml Cargo.lock ./
 COPY --from=manifests /manifests ./
-COPY scripts/prepare.sh scripts/rocksdb.sh scripts/
-COPY scripts/rocksdb scripts/rocksdb
-RUN scripts/prepare.sh --release true
+COPY .cargo .cargo
+COPY crates/rocksdb crates/rocksdb
+RUN cargo build --release --locked -p waystation-rocksdb && cargo clean
 COPY LICENSE ./
 COPY scripts/notices.sh scripts/notices.awk scripts/
 RUN scripts/notices.sh /NOTICES
 COPY . .
 ENV CARGO_PROFILE_RELEASE_LTO=fat
 # The target folder outlives the build, so that an edit compiles no dependency again; it is in no layer.
-RUN --mount=type=cache,target=/cache/waystation/target,sharing=locked \
-    scripts/prepare.sh cargo build --release --locked -p waystation && \
-    cp /cache/waystation/target/release/waystation /usr/local/bin/
+RUN --mount=type=cache,target=/source/target,sharing=locked \
+    cargo build --release --locked -p waystation && \
+    cp /source/target/release/waystation /usr/local/bin/
 
 FROM runtime
 COPY --from=build /NOTICES /usr/share/doc/waystation/

@@ -1,10 +1,15 @@
 # Everything one does with this repository. `make help` lists it.
 #
-# scripts/prepare.sh stands before every command that compiles: it makes sure of a compiler, libclang and a
-# RocksDB built once for this machine, and keeps what cargo builds in a cache outside the clone.
+# Make installs what is missing, and then calls plain cargo. .cargo/config.toml has the settings of the build.
 
 SHELL := /bin/bash
-PREPARE := scripts/prepare.sh
+TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
+PYTHON := scripts/python.sh -m
+PYTEST := $(PYTHON) pytest
+# Put one of these before a command that takes BINARY. The second needs the prerequisite $(OPTIMISED).
+WITH_LATEST := BINARY=$$(scripts/tools/binary.sh) && export BINARY &&
+WITH_OPTIMISED := export BINARY="$(or $(BINARY),$(TARGET_DIR)/release/waystation)" &&
+OPTIMISED := $(if $(BINARY),,build)
 POSTGRES := scripts/tools/postgres.sh
 PROFILE := release
 TESTS := all
@@ -25,49 +30,59 @@ SOAK_SECONDS ?= 3600
 
 .DEFAULT_GOAL := help
 
+# Suites run side by side, and none may rewrite what another uses. So a recipe waits for a lock on its first
+# prerequisite, and only then checks whether the file $1 is up to date. macOS has no flock.
+is_current = exec 9<$< && { ! command -v flock >/dev/null || flock 9; } && [ -e $1 ] && [ -z "$$(find $^ -newer $1)" ]
+
 # npm writes this file last.
 %/node_modules/.package-lock.json: %/package-lock.json
-	cd $* && npm ci && touch node_modules/.package-lock.json
+	@$(call is_current,$@) || { (cd $* && npm ci) && touch $@; }
+
+.PHONY: compilers debug
+compilers:
+	@scripts/prepare.sh
+
+debug: compilers
+	cargo build
 
 ##@ Build and run
 .PHONY: run demo chat build small-client where library book image deb clean help
 
-run: ## build without optimisation, and start one node with default settings
-	$(PREPARE) cargo build
-	$(PREPARE) cargo run -q -- serve
+run: compilers ## build without optimisation, and start one node with default settings
+	cargo run -- serve
 
-demo: ## start a cluster of three nodes with traffic and the console
-	$(PREPARE) cargo build
-	$(PREPARE) cargo run -q -- demo
+demo: compilers ## start a cluster of three nodes with traffic and the console
+	cargo run -- demo
 
 chat: ## start the example chat on two nodes (needs Node.js)
 	@scripts/chat.sh
 
-build: ## build the optimised binary
-	$(PREPARE) cargo build --release -p waystation
+build: compilers ## build the optimised binary
+	cargo build --release -p waystation
 
 small-client: PROFILE := client
 small-client: ## build a binary with only id, send and receive, and print its path (PROFILE)
-	@$(PREPARE) --only-paths sh -c 'cargo build --locked --profile $(PROFILE:debug=dev) -p waystation --no-default-features \
-		--target-dir "$$CARGO_TARGET_DIR/client" && echo "$$CARGO_TARGET_DIR/client/$(PROFILE)/waystation"'
+	@scripts/prepare.sh client
+	@cargo build --locked --profile $(PROFILE:debug=dev) -p waystation --no-default-features --target-dir "$(TARGET_DIR)/client"
+	@echo "$(TARGET_DIR)/client/$(PROFILE)/waystation"
 
 where: ## print the folder of the optimised binary, or with PROFILE=debug that of make run
-	@$(PREPARE) --only-paths sh -c 'echo "$$CARGO_TARGET_DIR/$(PROFILE)"'
+	@echo "$(TARGET_DIR)/$(PROFILE)"
 
-library: clients/js/node_modules/.package-lock.json ## build the JavaScript library into clients/js/dist (needs Node.js)
-	cd clients/js && npm run --silent build
+library: $(addprefix clients/js/,tsconfig.json src node_modules/.package-lock.json) ## build the JavaScript library into clients/js/dist (needs Node.js)
+	@$(call is_current,clients/js/dist/index.js) || npm --prefix clients/js run --silent build -- --noEmitOnError
 
 book: ## build the manual as a searchable site, and print its folder (needs Node.js; BOOK_DIR, REPOSITORY)
-	@$(PREPARE) --only-paths scripts/book.sh
+	@scripts/book.sh
 
 image: ## build the container image waystation:latest (BASE, BINARY)
 	scripts/image.sh
 
 deb: ## build the Debian package
-	$(PREPARE) --only-paths scripts/deb.sh
+	scripts/deb.sh
 
 clean: ## delete what cargo built, but keep RocksDB and the fetched tools
-	$(PREPARE) --only-paths cargo clean
+	cargo clean
 
 help: ## print this list
 	@echo "Usage: make TARGET [VARIABLE=value]"
@@ -77,102 +92,106 @@ help: ## print this list
 	@echo "CARGO_TARGET_DIR, ROCKSDB_LIB_DIR and LIBCLANG_PATH are respected if set."
 
 ##@ Check the source
-.PHONY: format-check lint lint-scripts deny doc sources macos-check
+.PHONY: format-check lint clippy lint-scripts deny doc sources macos-check
 
 format-check: ## check the formatting of the Rust code
 	cargo fmt --all --check
 
-lint: format-check ## check the formatting, and run clippy
-	$(PREPARE) cargo clippy --all-targets -- -D warnings
+lint: format-check clippy ## check the formatting, and run clippy
+
+clippy: compilers
+	cargo clippy --all-targets --keep-going -- -D warnings
 
 lint-scripts: ## lint shell, Python, JavaScript, TypeScript and the workflows
-	$(PREPARE) --only-paths scripts/lint.sh shell python javascript typescript workflows
+	scripts/lint.sh shell python javascript typescript workflows
 
 deny: ## check the licences, sources and advisories of dependencies
-	$(PREPARE) --only-paths scripts/lint.sh dependencies advisories
+	scripts/lint.sh dependencies advisories
 
-doc: ## build the crate's documentation, and fail on a warning
-	RUSTDOCFLAGS="-D warnings" $(PREPARE) cargo doc --no-deps --lib
+doc: compilers ## build the crate's documentation, and fail on a warning
+	RUSTDOCFLAGS="-D warnings" cargo doc --no-deps --lib --keep-going
 
 sources: ## check that the Dockerfiles and the packed crates get every file that compiling needs
-	PYTHONPATH=tests/harness python3 -B tests/sources/main.py
+	$(PYTEST) tests/sources/test_{inputs,compilers}.py
 
 macos-check: ## check on Linux that the Rust code compiles for macOS
 	scripts/macos-check.sh
 
 ##@ Tests (tests/README.md says what each one needs)
-.PHONY: test test-all client providers interop webrtc console examples contributing boards chart kubernetes containers packages release-test
+.PHONY: test test-all client client-node client-browsers providers interop webrtc console examples contributing boards chart kubernetes containers packages release-test
 
-test: ## run the quick Rust tests, which need no more than make run does
-	scripts/test.sh quick
+test: compilers ## run the quick Rust tests, which need no more than make run does
+	cargo test --no-fail-fast
 
 test-all: ## also run those that are slow, or need PostgreSQL, other programs or root (TESTS=rest: only those)
 	scripts/test.sh $(TESTS)
 
-client: ## test the JavaScript library in Node and in browsers (CLIENT_OPTIONS)
-	$(PREPARE) --only-paths scripts/client.sh $(CLIENT_OPTIONS)
+client: client-node client-browsers ## test the JavaScript library in both of the following ways
+
+client-node: library $(addsuffix /node_modules/.package-lock.json,examples tests/interop) ## test it in Node
+	$(WITH_LATEST) cd clients/js && npm test --ignore-scripts -- test/examples/failures.js test/libp2p/transport.js
+
+client-browsers: ## test it in browsers and on other platforms (CLIENT_OPTIONS)
+	$(PYTEST) tests/client -n 3 $(CLIENT_OPTIONS)
 
 providers: ## test logins at oidc-provider and Better Auth, and pushes through ntfy
-	$(PREPARE) --only-paths scripts/providers.sh
+	scripts/providers.sh
 
 interop: tests/interop/node_modules/.package-lock.json ## test circuits and rendezvous with js-libp2p and kubo
-	$(PREPARE) sh -c 'cargo build && exec node tests/interop/main.js "$$CARGO_TARGET_DIR/debug/waystation"'
+	$(WITH_LATEST) node --test --test-force-exit --test-reporter=spec tests/interop/main.js
 
 webrtc: ## test calls through TURN with aioice and Chromium
-	$(PREPARE) --only-paths scripts/webrtc.sh
+	scripts/webrtc.sh
 
 console: ## test the console in Chromium
-	$(PREPARE) --only-paths scripts/console.sh test
+	$(PYTEST) tests/console
 
 examples: ## test the guides, the examples, the chat and the manual's links (PAGES)
-	$(PREPARE) --only-paths scripts/examples.sh $(PAGES)
+	scripts/examples.sh $(PAGES)
 
 contributing: ## test the walkthrough in CONTRIBUTING.md, in a copy of the repository
-	$(PREPARE) scripts/contributing.sh
+	scripts/contributing.sh
 
 boards: ## test the alert rules and the Grafana dashboards
-	$(PREPARE) --only-paths scripts/boards.sh
+	$(PYTEST) tests/boards
 
 chart: ## test the Helm chart without a Kubernetes cluster
-	$(PREPARE) --only-paths scripts/chart.sh
+	$(PYTEST) tests/chart -n auto --maxprocesses 8
 
 kubernetes: ## test the chart's README on a real Kubernetes (needs root; SCENARIOS)
-	$(PREPARE) --only-paths scripts/kubernetes.sh $(SCENARIOS)
+	scripts/kubernetes.sh
 
 containers: ## test the image and the Compose cluster under load
-	$(PREPARE) --only-paths scripts/containers.sh
+	$(PYTEST) tests/containers
 
 packages: ## test the Debian package and the packed crates (needs root)
-	$(PREPARE) --release scripts/packages.sh
+	$(PYTEST) $(if $(BINARY),,tests/sources/test_installed.py) tests/packages
 
 release-test: ## test the release steps against a local registry (needs root)
-	$(PREPARE) --only-paths tests/release/run.sh
+	tests/release/run.sh
 
 ##@ Long tests and benchmarks
 .PHONY: nemesis disasters soak crowd overload torture failovers evacuation moves upgrade client-upgrade push-burst image-test fuzz bench client-bench attachment-bench
 
 nemesis: ## test a cluster under partitions and crashes (see tests/nemesis/README.md)
-	NEMESIS_SETUP=$(NEMESIS_SETUP) NEMESIS_LOAD=$(NEMESIS_LOAD) $(PREPARE) --only-paths scripts/nemesis.sh \
+	$(PYTHON) tests.nemesis --setup $(NEMESIS_SETUP) --load $(NEMESIS_LOAD) \
 		--seed $(NEMESIS_SEED) --seconds $(NEMESIS_SECONDS) --faults $(NEMESIS_FAULTS) $(NEMESIS_OPTIONS)
 
 disasters: $(addprefix disaster-,$(DISASTER_SEEDS)) ## test five regions as they are rebuilt and restored (DISASTER_SEEDS)
 
 # Each seed is a target, so that -j runs several at once. Every fifth has a region with PostgreSQL.
-disaster-%: $(if $(BINARY),,build)
-	NEMESIS_SETUP=federation$(if $(filter %0 %5,$*),-postgres) $(PREPARE) --only-paths sh -c \
-		'BINARY=$${BINARY:-$$CARGO_TARGET_DIR/release/waystation} exec scripts/nemesis.sh --seed $* --regions 5 --loss 1 \
-		--faults disasters,kill,regions_isolate --seconds 0 --every-fault --rate 10 --churners 1 $(NEMESIS_OPTIONS)'
+disaster-%: $(OPTIMISED)
+	$(WITH_OPTIMISED) $(PYTHON) tests.nemesis --setup federation$(if $(filter %0 %5,$*),-postgres) --seed $* --regions 5 --loss 1 \
+		--faults disasters,kill,regions_isolate --seconds 0 --every-fault --rate 10 --churners 1 $(NEMESIS_OPTIONS)
 
-soak: $(if $(BINARY),,build) ## test for leaks under an hour of load (see tests/soak/README.md)
-	SOAK_STORE=$(SOAK_STORE) $(PREPARE) --only-paths scripts/soak.sh --seconds $(SOAK_SECONDS) $(SOAK_OPTIONS)
+soak: $(OPTIMISED) ## test for leaks under an hour of load (see tests/soak/README.md)
+	$(WITH_OPTIMISED) $(PYTHON) tests.soak --store $(SOAK_STORE) --seconds $(SOAK_SECONDS) $(SOAK_OPTIONS)
 
-crowd: $(if $(BINARY),,build) ## test thousands of phones on a node of 256 MiB, as root (CROWD_OPTIONS)
-	$(PREPARE) --only-paths sh -c 'PYTHONPATH=tests/harness exec python3 -B tests/soak/crowd.py \
-		"$${BINARY:-$$CARGO_TARGET_DIR/release/waystation}" $(CROWD_OPTIONS)'
+crowd: $(OPTIMISED) ## test thousands of phones on a node of 256 MiB, as root (CROWD_OPTIONS)
+	$(WITH_OPTIMISED) $(PYTHON) tests.soak.crowd $(CROWD_OPTIONS)
 
-overload: $(if $(BINARY),,build) ## measure a cluster at five times its capacity, as root (OVERLOAD_OPTIONS)
-	$(PREPARE) --only-paths sh -c 'PYTHONPATH=tests/harness:tests/nemesis exec python3 -B tests/overload/main.py \
-		"$${BINARY:-$$CARGO_TARGET_DIR/release/waystation}" "$$(scripts/tools/nats.sh)" $(OVERLOAD_OPTIONS)'
+overload: $(OPTIMISED) ## measure a cluster at five times its capacity, as root (OVERLOAD_OPTIONS)
+	$(WITH_OPTIMISED) $(PYTHON) tests.overload $(OVERLOAD_OPTIONS)
 
 torture: ## test that no blob is lost as nodes crash, join and leave (TORTURE_ROUNDS)
 	TORTURE_ROUNDS=$(TORTURE_ROUNDS) scripts/test.sh --test it mailbox::torture -- --nocapture --test-threads 1
@@ -185,45 +204,42 @@ evacuation: ## test the evacuation of a node with many records (EVACUATION_BINDI
 
 moves: ## test moving the last release's data into PostgreSQL and out again
 	$(POSTGRES)
-	$(PREPARE) --only-paths scripts/with-release.sh postgres::round_trip
+	scripts/with-release.sh postgres::round_trip
 
-upgrade: ## test a rolling upgrade from the last release, and the rollback
+upgrade: ## test a rolling upgrade from the last release, and the rollback (RELEASE)
 	$(POSTGRES)
-	$(PREPARE) --only-paths scripts/with-release.sh ::upgrade:: a_node_is_rolled_back
+	scripts/with-release.sh ::upgrade:: a_node_is_rolled_back
 
-client-upgrade: ## test the JavaScript library beside its first and last release, at old and new nodes
-	$(PREPARE) --only-paths scripts/client-upgrade.sh
+client-upgrade: ## test the JavaScript library beside each of its releases, at old and new nodes
+	scripts/client-upgrade.sh
 
 push-burst: ## test that 150 pushes at once all pass the rate limit of ntfy (BURST_SUBJECTS)
-	BURST=whole $(PREPARE) --only-paths scripts/providers.sh ntfy
+	BURST=whole scripts/providers.sh ntfy
 
 image-test: ## compile both images from source, and test the Compose cluster and Railway's image
-	$(PREPARE) --only-paths scripts/containers.sh --from-source
+	$(PYTEST) tests/containers --from-source
 
-fuzz: ## test every parser with libFuzzer (FUZZ_SECONDS)
-	$(PREPARE) scripts/fuzz.sh $(FUZZ_SECONDS)
+fuzz: compilers ## test every parser with libFuzzer (FUZZ_SECONDS)
+	scripts/fuzz.sh $(FUZZ_SECONDS)
 
-bench: ## run the benchmarks
+bench: compilers ## run the benchmarks
 	$(POSTGRES)
-	$(PREPARE) cargo bench -p waystation
+	cargo bench -p waystation
 
-client-bench: library examples/node_modules/.package-lock.json $(if $(BINARY),,build) ## measure groups, a document and a bad line (BENCH_SECONDS)
-	BENCH_SECONDS=$(BENCH_SECONDS) $(PREPARE) --only-paths sh -c \
-		'BINARY=$${BINARY:-$$CARGO_TARGET_DIR/release/waystation} exec node --test-reporter=spec clients/js/bench/groups.js'
+client-bench: library examples/node_modules/.package-lock.json $(OPTIMISED) ## measure groups, a document and a bad line (BENCH_SECONDS)
+	$(WITH_OPTIMISED) BENCH_SECONDS=$(BENCH_SECONDS) node --test-reporter=spec clients/js/bench/groups.js
 
-attachment-bench: $(if $(BINARY),,build) ## measure attachments on both stores (ATTACHMENT_MB, ATTACHMENT_OPTIONS)
-	$(PREPARE) --only-paths sh -c 'PYTHONPATH=tests/harness exec python3 -B tests/attachments/main.py \
-		"$${BINARY:-$$CARGO_TARGET_DIR/release/waystation}" "$$(scripts/tools/postgres-programs.sh)" \
-		--megabytes $(ATTACHMENT_MB) $(ATTACHMENT_OPTIONS)'
+attachment-bench: $(OPTIMISED) ## measure attachments on both stores (ATTACHMENT_MB, ATTACHMENT_OPTIONS)
+	$(WITH_OPTIMISED) $(PYTEST) tests/attachments -s --attachment-mb $(ATTACHMENT_MB) $(ATTACHMENT_OPTIONS)
 
 ##@ Regenerate files
 .PHONY: settings screenshot version
 
-settings: ## regenerate the tables of docs/settings.md and the chart's schema
-	$(PREPARE) scripts/settings.sh
+settings: compilers ## regenerate the tables of docs/settings.md and the chart's schema
+	scripts/settings.sh
 
 screenshot: ## retake the manual's pictures of the console
-	$(PREPARE) --only-paths scripts/console.sh screenshot docs/console.png
+	$(PYTHON) tests.console.screenshot docs/console.png
 
 version: ## copy the version from Cargo.toml to Cargo.lock, the chart and the library
 	@scripts/version.sh --write

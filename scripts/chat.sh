@@ -15,7 +15,7 @@ node -e 'process.exit(process.versions.node.localeCompare("20.19", "en", { numer
 make -s library examples/chat/node_modules/.package-lock.json
 
 if [ -z "${BINARY:-}" ]; then
-    scripts/prepare.sh cargo build
-    BINARY=$(scripts/prepare.sh --only-paths printenv CARGO_TARGET_DIR)/debug/waystation
+    make -s debug
+    BINARY=$(make -s where PROFILE=debug)/waystation
 fi
 exec examples/chat/start.sh "$BINARY"

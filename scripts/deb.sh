@@ -27,7 +27,8 @@ command -v apt-get >/dev/null || fail "a Debian package can only be built on Deb
 deploy/debian/require.sh dpkg-dev debhelper help2man
 
 if [ -z "${BINARY:-}" ]; then
-    CARGO_TARGET_DIR=$target CARGO_PROFILE_RELEASE_LTO=fat scripts/prepare.sh cargo build --release -p waystation
+    scripts/prepare.sh
+    CARGO_PROFILE_RELEASE_LTO=fat cargo build --release -p waystation
     BINARY=$target/release/waystation
 fi
 [ -x "$BINARY" ] || fail "BINARY=$BINARY is no program"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Fuzz every target in fuzz/ with libFuzzer, one after the other. Run it through prepare.sh.
+# Fuzz every target in fuzz/ with libFuzzer, one after the other.
 #
 # The same targets run as ordinary tests, briefly, in `cargo test`. A run starts from the inputs in the repository
 # and from those in the cache, where it keeps what reaches something new. An input that breaks a target is kept
@@ -12,7 +12,9 @@
 set -euo pipefail
 
 seconds=${1:?usage: fuzz.sh SECONDS_EACH}
-cache=${WAYSTATION_CACHE:?run this through scripts/prepare.sh}
+cd "$(dirname "$0")/.."
+. scripts/tools/paths.sh
+builds=$target/fuzz
 host=$(rustc -vV | sed -n 's/^host: //p')
 
 say() { printf 'fuzz: %s\n' "$*" >&2; }
@@ -20,7 +22,7 @@ say() { printf 'fuzz: %s\n' "$*" >&2; }
 # Coverage as libFuzzer wants it. The relay's own binary is built beside the targets and never run, so it need not
 # have what the coverage calls.
 flags=(
-    --cfg fuzzing --cfg fuzzing_libfuzzer -Cpasses=sancov-module -Clink-arg=-Wl,--unresolved-symbols=ignore-all
+    --cfg fuzzing --cfg fuzzing_libfuzzer -Cpasses=sancov-module "-Clink-arg=-Wl,--unresolved-symbols=ignore-all"
     -Cllvm-args=-sanitizer-coverage-level=4
     -Cllvm-args=-sanitizer-coverage-inline-8bit-counters
     -Cllvm-args=-sanitizer-coverage-pc-table
@@ -30,7 +32,7 @@ flags=(
 
 say "building the targets"
 program=$(
-    BOLERO_FUZZER=libfuzzer RUSTFLAGS="${flags[*]}" CARGO_TARGET_DIR=$cache/fuzz-target CARGO_PROFILE_DEV_OPT_LEVEL=1 \
+    BOLERO_FUZZER=libfuzzer RUSTFLAGS="${flags[*]}" CARGO_TARGET_DIR=$builds CARGO_PROFILE_DEV_OPT_LEVEL=1 \
         cargo test -p waystation --test fuzz --target "$host" --no-run --message-format json-render-diagnostics |
         grep '"name":"fuzz"' | sed -n 's/.*"executable":"\([^"]*\)".*/\1/p' | tail -n 1
 )

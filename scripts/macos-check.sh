@@ -13,7 +13,8 @@ TARGET=aarch64-apple-darwin
 
 fail() { printf 'macos-check: %s\n' "$*" >&2; exit 1; }
 
-cache=$(scripts/prepare.sh --only-paths printenv WAYSTATION_CACHE)/macos-check
+. scripts/tools/paths.sh
+cache+=/macos-check
 tools=$cache/rust-$RUST
 if [ ! -e "$tools/complete" ]; then
     command -v micromamba >/dev/null || fail "micromamba is missing; install it, then repeat"

@@ -121,7 +121,8 @@ step_packages() {
     pack_clients "$architecture"
 
     if [ -z "${BINARY:-}" ]; then
-        scripts/prepare.sh cargo build --release --locked -p waystation
+        scripts/prepare.sh
+        cargo build --release --locked -p waystation
         BINARY=$(make -s where)/waystation
     fi
     name=$(tarball_name "$architecture")

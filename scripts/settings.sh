@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
 # Write all that is made of the table of settings: the tables of docs/settings.md, and the chart's schema and README.
-# Run it through prepare.sh.
 #
 # usage: [BINARY=FILE] settings.sh
 #   BINARY   the waystation that prints the tables [default: one that is compiled now]
@@ -18,4 +17,4 @@ before=$(sed '/^<!-- settings -->$/q' $page)
 after=$(sed -n '/^<!-- \/settings -->$/,$p' $page)
 printf '%s\n' "$before" "$tables" "${after:?$page lacks the comments around its tables}" >$page
 
-scripts/chart.sh update
+scripts/python.sh -m tests.chart.update

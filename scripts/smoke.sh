@@ -9,7 +9,8 @@
 #   SMOKE_PORT   the nodes take ports among the 30 after this one
 set -euo pipefail
 
-binary=${BINARY:-$("$(dirname "$0")/prepare.sh" --only-paths printenv CARGO_TARGET_DIR)/debug/waystation}
+. "$(dirname "$0")/tools/paths.sh"
+binary=${BINARY:-$target/debug/waystation}
 base=${SMOKE_PORT:-18300}
 TIMEOUT_SECS=60
 CLIENTS=0 ADMIN=1 GOSSIP=2 TURN=3
@@ -17,7 +18,7 @@ CLIENTS=0 ADMIN=1 GOSSIP=2 TURN=3
 say() { printf 'smoke: %s\n' "$*" >&2; }
 fail() { say "$*"; exit 1; }
 
-command -v "$binary" >/dev/null || fail "$binary is not a program; type: scripts/prepare.sh cargo build"
+command -v "$binary" >/dev/null || fail "$binary is not a program; type: cargo build"
 data=$(mktemp -d "${TMPDIR:-/tmp}/waystation-smoke-XXXXXX")
 
 clean_up() {

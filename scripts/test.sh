@@ -3,10 +3,9 @@
 #
 # Tests that are slow, or need more than the relay does, are marked with `#[ignore = "…"]`, which says why.
 #
-# usage: [EXCUSE=root] test.sh [quick | rest | all]
+# usage: [EXCUSE=root] test.sh [rest | all]
 #        [EXCUSE=root] test.sh CARGO_ARGUMENT… [-- TEST_ARGUMENT…]
-#   quick            the tests without such a mark, for which nothing is fetched
-#   rest             the tests with one
+#   rest             only the tests with such a mark, since plain `cargo test` runs the others
 #   CARGO_ARGUMENT   of `cargo test`, to choose among all tests
 #   EXCUSE           with the word `root`, a user who is not root leaves out the tests that need root
 set -euo pipefail
@@ -20,7 +19,7 @@ ALONE+=(p2p::gossip::{a_message_of_a_megabyte,the_memory_of_queued_messages})
 say() { printf 'test: %s\n' "$*" >&2; }
 fail() { say "$*"; exit 1; }
 
-cargo_test() { scripts/prepare.sh cargo test "$@" "${left_out[@]/#/--skip=}"; }
+cargo_test() { cargo test --no-fail-fast "$@" "${left_out[@]/#/--skip=}"; }
 
 # Root in an ordinary container has these rights as little as another user.
 has_root() { [ "$(id -u)" = 0 ] && unshare --mount --net true 2>/dev/null; }
@@ -47,27 +46,27 @@ provide() {
         scripts/tools/postgres.sh
         command -v openssl >/dev/null || deploy/debian/require.sh openssl
     fi
-    ! needs coturn || PATH+=:$(scripts/prepare.sh --only-paths scripts/tools/turnutils.sh)
-    ! needs pebble || PATH+=:$(scripts/prepare.sh --only-paths scripts/tools/unpack.sh pebble pebble)
-    ! needs nginx || PATH+=:$(scripts/prepare.sh --only-paths scripts/tools/unpack.sh nginx nginx)
+    ! needs coturn || PATH+=:$(scripts/tools/turnutils.sh)
+    ! needs pebble || PATH+=:$(scripts/tools/unpack.sh pebble pebble)
+    ! needs nginx || PATH+=:$(scripts/tools/unpack.sh nginx nginx)
     ! needs 'the last release' || WAYSTATION_RELEASED=$(scripts/with-release.sh --print)
     export WAYSTATION_RELEASED
 }
 
-# Runs a half of the tests, so many at a time for each core. Beyond four cores, more would exhaust the ports for TURN.
-run_half() {
-    local threads=$(($1 * ($(nproc) < 4 ? $(nproc) : 4)))
-    shift
-    cargo_test --test it -- "$@" "${ALONE[@]}" --test-threads 2
-    RUST_TEST_THREADS=${RUST_TEST_THREADS:-$threads} cargo_test --no-fail-fast -- "$@" "${ALONE[@]/#/--skip=}"
+# Runs the marked tests, which need more CPU time than the others. Beyond four cores, more threads would exhaust the
+# ports for TURN.
+run_marked() {
+    local threads=${RUST_TEST_THREADS:-$((3 * ($(nproc) < 4 ? $(nproc) : 4)))}
+    cargo_test --test it -- --ignored "${ALONE[@]}" --test-threads 2 || status=$?
+    cargo_test -- --ignored "${ALONE[@]/#/--skip=}" --test-threads "$threads" || status=$?
 }
 
+scripts/prepare.sh
 # Many nodes share the process of the tests.
 ulimit -n "$(ulimit -Hn)"
-left_out=()
+status=0 left_out=()
 
 case ${1:-all} in
-    quick) run_half 8 ;;
     rest | all)
         say "this fetches whatever is missing of the following, and uses sudo for the first two:
     libraries for PostgreSQL, openssl and iproute2   installed by apt-get
@@ -75,8 +74,8 @@ case ${1:-all} in
     coturn's clients, Pebble and nginx               unpacked into the cache
     the last release of the relay                    compiled into the cache"
         provide --
-        [ "${1:-}" = rest ] || run_half 8
-        run_half 3 --ignored
+        [ "${1:-}" = rest ] || cargo_test -- || status=$?
+        run_marked
         ;;
     *)
         [[ " $* " == *' -- '* ]] || set -- "$@" --
@@ -89,3 +88,4 @@ if [ ${#left_out[@]} -gt 0 ]; then
     say "these tests need root, and were excused:"
     printf '    %s\n' "${left_out[@]}" >&2
 fi
+exit "$status"

@@ -13,12 +13,15 @@ done
 root=()
 if [ "$(id -u)" != 0 ]; then
     sudo -n true 2>/dev/null || {
-        echo "missing: ${missing[*]}; type: sudo apt-get install -y --no-install-recommends ${missing[*]}" >&2
+        echo "missing: ${missing[*]}; type: sudo apt-get update && sudo apt-get install -y --no-install-recommends ${missing[*]}" >&2
         exit 1
     }
     root=(sudo -n)
 fi
 root+=(env DEBIAN_FRONTEND=noninteractive apt-get -q -o DPkg::Lock::Timeout=600)
+# `apt-get update` does not wait for another that is running.
+exec 9<"$0"
+flock 9
 echo "installing ${missing[*]}" >&2
 "${root[@]}" update >&2 || echo "apt-get update failed; trying with the package lists there are" >&2
-"${root[@]}" install -y --no-install-recommends "${missing[@]}" >&2
+"${root[@]}" install -y --no-install-recommends "${missing[@]}" >&2 9<&-

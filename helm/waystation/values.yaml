@@ -1,5 +1,5 @@
 # A comment that begins with "--" describes the value below it. values.schema.json takes these
-# descriptions from here: after a change, type `scripts/chart.sh update`.
+# descriptions from here: after a change, type `scripts/python.sh -m tests.chart.update`.
 
 ## Nodes
 

@@ -3,7 +3,6 @@
 #
 # usage: [BINARY=FILE] binary.sh
 set -euo pipefail
-# shellcheck source=scripts/tools/paths.sh
 . "$(dirname "$0")/paths.sh"
 
 binary=${BINARY:-}

@@ -8,7 +8,7 @@ set -euo pipefail
 
 name=${1:?usage: conda.sh NAME VERSION}
 version=${2:?usage: conda.sh NAME VERSION}
-cache=${WAYSTATION_CACHE:-${XDG_CACHE_HOME:-${HOME:?HOME is not set}/.cache}/waystation}
+. "$(dirname "$0")/paths.sh"
 out=$cache/conda-$name-$version
 
 say() { printf 'conda: %s\n' "$*" >&2; }

@@ -11,7 +11,8 @@
 set -euo pipefail
 
 START_TIMEOUT_SECS=60
-home=${WAYSTATION_CACHE:-${XDG_CACHE_HOME:-${HOME:?HOME is not set}/.cache}/waystation}/docker
+. "$(dirname "$0")/paths.sh"
+home=$cache/docker
 address=unix://$home/docker.sock
 
 say() { printf 'docker: %s\n' "$*" >&2; }
@@ -38,11 +39,10 @@ install_engine() {
     local client=()
     command -v apt-get >/dev/null || fail "no engine answers; install and start Docker, then repeat"
     say "installing Debian's engine and Compose"
-    export DEBIAN_FRONTEND=noninteractive
     apt-get update -q >&2 || say "apt-get update failed; trying with the package lists there are"
     # From Debian 13 on, the engine's package only recommends its client, which needs a plugin for BuildKit.
     ! apt-cache show docker-cli >/dev/null 2>&1 || client=(docker-cli docker-buildx)
-    apt-get install -q -y --no-install-recommends docker.io "${client[@]}" docker-compose iptables >&2 ||
+    "$(dirname "$0")/../../deploy/debian/require.sh" docker.io "${client[@]}" docker-compose iptables >&2 ||
         fail "apt-get could not install docker.io; install and start Docker, then repeat"
 }
 

@@ -57,8 +57,7 @@ fi
 mapfile -t libraries < <(apt-cache depends "${packages[@]}" | sed -n 's/^ *Depends: \(lib[^ ]*\|tzdata\)$/\1/p' | grep -v llvm)
 
 say "fetching ${packages[*]} once for this machine, into $out, and installing what is missing of: ${libraries[*]}"
-DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends --no-upgrade "${libraries[@]}" >&2 ||
-    fail "apt-get could not install: ${libraries[*]}; install them by hand, then repeat"
+"$(dirname "$0")/../../deploy/debian/require.sh" "${libraries[@]}"
 work=$(mktemp -d "$out/fetch.XXXXXX")
 trap 'rm -rf "$work"' EXIT
 chmod 755 "$work"

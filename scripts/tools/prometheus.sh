@@ -4,10 +4,10 @@
 # Those on the PATH are used as they are. Else Debian's package is unpacked into the cache: installed, it would start a
 # server by itself.
 #
-# usage: prometheus.sh CACHE_DIR
+# usage: prometheus.sh
 set -euo pipefail
 
-cache=$(realpath -m "${1:?usage: prometheus.sh CACHE_DIR}")
+. "$(dirname "$0")/paths.sh"
 out=$cache/prometheus
 
 say() { printf 'prometheus: %s\n' "$*" >&2; }

@@ -14,7 +14,7 @@ if command -v turnutils_peer >/dev/null && client=$(command -v turnutils_uclient
     exit
 fi
 
-cache=${WAYSTATION_CACHE:-${XDG_CACHE_HOME:-${HOME:?HOME is not set}/.cache}/waystation}
+. "$(dirname "$0")/paths.sh"
 out=$cache/turnutils
 [ ! -d "$out" ] || { printf '%s\n' "$out"; exit 0; }
 command -v apt-get >/dev/null ||

@@ -18,7 +18,7 @@ if installed=$(command -v "$program"); then
     exit
 fi
 
-cache=${WAYSTATION_CACHE:-${XDG_CACHE_HOME:-${HOME:?HOME is not set}/.cache}/waystation}
+. "$(dirname "$0")/paths.sh"
 out=$cache/$package
 
 # One fetches at a time; whoever waited finds it done.

@@ -13,9 +13,7 @@ COMPILE_SECONDS = 1800
 def test_the_commands_print_what_is_shown_and_the_last_step_undoes_everything(tmp_path):
     copy = os.environ.get("CONTRIBUTING_COPY")
     assert copy, "this test needs the copy and the network that `make contributing` makes"
-    # The script reads the log beside the copy, and pytest shows those in `tmp_path` after a failure.
-    log = Path(copy).resolve().with_name("shell.log")
-    (tmp_path / log.name).symlink_to(log)
+    log = tmp_path / "shell.log"
     # Cargo would compile the dependencies again in another environment.
     with running_shell(ROOT / "CONTRIBUTING.md", Path(copy), log, os.environ, COMPILE_SECONDS) as shell:
         shell.follow("Your first change")

@@ -21,7 +21,6 @@ use crate::postgres::database::Database;
 use crate::support::admin::admin;
 use crate::support::mailbox::{proof_by, with};
 use crate::support::postgres::Server;
-use crate::support::release::released;
 use crate::support::vault::registration_by;
 use crate::support::{LONG_TIMEOUT, TestMailbox, TestNode, TestVault, get, on_disk, until_async};
 
@@ -221,12 +220,6 @@ async fn second_device(node: &TestNode, device: &Value) -> TestMailbox {
 
 async fn start(data: &Path, backend: &[(&str, &str)]) -> TestNode {
     TestNode::named("released-node", "released", "", &[&on_disk(data)[..], &[FOR_EVER], backend].concat()).await
-}
-
-/// Whether the released binary reports a version before this one.
-pub fn is_release_before(version: [u32; 3]) -> bool {
-    let printed = String::from_utf8(Command::new(released()).arg("--version").output().unwrap().stdout).unwrap();
-    printed.trim().split([' ', '.', '-']).skip(1).take(3).map(|number| number.parse::<u32>().unwrap()).lt(version)
 }
 
 /// The folders in `tests/stored` that have this file.

@@ -1,6 +1,6 @@
 """Rehearses the stages `manifests` and `build` of a Dockerfile in a folder, without an engine.
 
-Each step sees only the files that have been copied before it. The scripts really run, but the compilers are stand-ins.
+Each step sees only the files that have been copied before it. The scripts really run, but cargo compiles nothing.
 """
 
 import os
@@ -9,7 +9,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from inputs import ROOT, repository_files
+from tests.sources.inputs import ROOT, repository_files
 
 STAND_INS = Path(__file__).resolve().with_name("stand-ins")
 
@@ -23,8 +23,8 @@ def build_steps(dockerfile: Path) -> list[str]:
 def rehearse(dockerfile: Path, root: Path) -> None:
     """Runs the steps with `root` in place of the image's root folder."""
     context, folder = _context(), root
-    chosen_outside = {"CARGO_TARGET_DIR", "ROCKSDB_LIB_DIR"}
-    environment = {name: value for name, value in os.environ.items() if name not in chosen_outside}
+    # A step calls `cargo clean`, which must not reach the folders that the user has chosen for builds.
+    environment = os.environ | dict.fromkeys(["CARGO_TARGET_DIR", "CARGO_BUILD_BUILD_DIR"], "target")
     # With LIBCLANG_PATH, prepare.sh installs no libclang.
     environment |= {"PATH": f"{STAND_INS}:{os.environ['PATH']}", "LIBCLANG_PATH": str(root)}
     for step in build_steps(dockerfile):
@@ -40,7 +40,7 @@ def rehearse(dockerfile: Path, root: Path) -> None:
                 for source in sources:
                     _copy(context, source, folder / destination)
             # Other commands, such as apt-get, would change this machine.
-            case ["RUN", program, *_] if program.startswith("scripts/"):
+            case ["RUN", program, *_] if program.startswith(("scripts/", "cargo")):
                 (root / "usr/local/bin").mkdir(parents=True, exist_ok=True)
                 command = ["sh", "-c", moved.removeprefix("RUN ")]
                 done = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
@@ -66,4 +66,5 @@ def _copy(context: list[Path], source: str, destination: Path) -> None:
     for file in files:
         copy = destination / (file.name if file == Path(source) else file.relative_to(source))
         copy.parent.mkdir(parents=True, exist_ok=True)
+        copy.unlink(missing_ok=True)
         shutil.copy(ROOT / file, copy, follow_symlinks=False)

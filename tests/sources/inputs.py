@@ -1,4 +1,4 @@
-"""Checks, without compiling, that a folder has all that `cargo build` reads: `inputs.py FOLDER`."""
+"""Checks, without compiling, that a folder has all that `cargo build -p PACKAGE` reads: `inputs.py FOLDER PACKAGE`."""
 
 import os
 import re
@@ -55,7 +55,7 @@ def check(package: Path, copy: Path) -> None:
 
 
 if __name__ == "__main__":
-    for member in published().values():
+    for member in published().values() if sys.argv[2] == "waystation" else [published()[sys.argv[2]]]:
         check(member, Path(sys.argv[1]).resolve() / member.relative_to(ROOT))
     # Like a build, and unlike `cargo metadata`, this refuses a manifest whose targets cannot be found.
     subprocess.run(["cargo", "fetch", "--locked", "--target", "host-tuple"], cwd=sys.argv[1], check=True)

@@ -3,7 +3,7 @@
 import subprocess
 from pathlib import Path
 
-from inputs import ROOT, published
+from tests.sources.inputs import ROOT, published
 
 
 def unpacked_crates(folder: Path, *options: str) -> dict[str, Path]:

@@ -12,3 +12,9 @@ pub fn released() -> String {
     assert!(version(binary.as_str()) != version(CURRENT), "{binary} is this version, and not an earlier release");
     binary
 }
+
+/// Whether the released binary reports a version before this one.
+pub fn is_release_before(version: [u32; 3]) -> bool {
+    let printed = String::from_utf8(Command::new(released()).arg("--version").output().unwrap().stdout).unwrap();
+    printed.trim().split([' ', '.', '-']).skip(1).take(3).map(|number| number.parse::<u32>().unwrap()).lt(version)
+}

@@ -126,6 +126,9 @@ mod contract;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 
+// A crate that nothing names would not be linked.
+use waystation_rocksdb as _;
+
 pub use error::StoreError;
 pub use kinds::RecordKind;
 pub use mailboxes::{

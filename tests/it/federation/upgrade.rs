@@ -6,14 +6,13 @@
 use waystation::domain::principal::Principal;
 
 use super::commands::{NEW, OLD, OPERATOR, fails, warns};
-use crate::stored::is_release_before;
 use crate::support::admin::printed;
 use crate::support::backends::{apply, on_both_backends};
 use crate::support::cluster::live_nodes_are;
 use crate::support::federation::{federation_settings, is_federated};
 use crate::support::mailbox::proven_id;
 use crate::support::regions::is_bound;
-use crate::support::release::{CURRENT, released};
+use crate::support::release::{CURRENT, is_release_before, released};
 use crate::support::vault::registration;
 use crate::support::{
     Process, RestartableNode, TestMailbox, TestNode, TestVault, VAULT, free_address, until, until_async,

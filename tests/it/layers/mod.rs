@@ -37,7 +37,7 @@ fn outside_crates_are_used_only_where_they_are_allowed() {
 fn only_the_platform_crate_depends_on_the_operating_system() {
     for word in ["target_os", "target_vendor", "target_family", "os::linux", "::epoll", "\"/proc/"] {
         // The binary chooses its allocator, which the library must not impose on other programs.
-        assert_confined(word, &["crates/platform/", "crates/testing/", "src/main.rs"]);
+        assert_confined(word, &["crates/platform/", "crates/rocksdb/build.rs", "crates/testing/", "src/main.rs"]);
     }
 }
 

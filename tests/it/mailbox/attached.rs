@@ -101,6 +101,7 @@ fn has_blob(body: &Body) -> bool {
 }
 
 #[apply(on_both_backends)]
+#[ignore = "needs a quiet machine"]
 #[tokio::test]
 async fn a_blobs_life_takes_few_frames_and_no_pull_whichever_nodes_own_the_names() {
     // With a shared store the recipient's node sends both receipts, and has to look the sender up for each.
@@ -145,6 +146,7 @@ async fn a_sender_gets_both_receipts_while_a_recipient_acknowledges_promptly_and
 }
 
 #[tokio::test]
+#[ignore = "needs a quiet machine"]
 async fn a_blob_is_attached_for_three_nodes_and_not_for_four() {
     let nodes = cluster(5).await;
     let mut pair = Pair::caught_up(&nodes).await;

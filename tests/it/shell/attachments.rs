@@ -4,9 +4,8 @@ use std::fs;
 
 use super::output::on_terminal;
 use super::{Shell, json_lines};
-use crate::stored::is_release_before;
 use crate::support::process::Process;
-use crate::support::release::released;
+use crate::support::release::{is_release_before, released};
 
 const SEND: &str = "waystation send --key alice.key";
 const RECEIVE: &str = "waystation receive --key bob.key";

@@ -2,11 +2,10 @@
 //! without knowing what they are.
 
 use super::*;
-use crate::stored::is_release_before;
 use crate::support::backends::{apply, on_both_backends};
 use crate::support::cluster::live_nodes_are;
 use crate::support::metrics::metrics_sum_to;
-use crate::support::release::released;
+use crate::support::release::{is_release_before, released};
 use crate::support::{Process, RestartableNode};
 
 #[apply(on_both_backends)]

@@ -1,0 +1,1 @@
+//! This crate has no Rust code. It links the RocksDB that its build script compiles.

@@ -1,0 +1,1 @@
+"""What Waystation is compiled from, in a clone, in an image and from the packed crates."""
