@@ -24,7 +24,7 @@ class ErasureLoad:
         self._waiting: deque[Mailbox] = deque()
         self._deleted: list[Mailbox] = []
         # Releases before 0.3.0 have no command to erase a user.
-        self._can_erase = not testbed.plan.has_known_faults()
+        self._can_erase = not testbed.plan.is_release_before(0, 3)
 
     def prepare(self, rng: Random) -> None:
         self._workers.each(self._add_user, [(self._testbed.pick(rng), number) for number in range(FIRST_USERS)])

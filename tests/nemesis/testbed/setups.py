@@ -53,10 +53,10 @@ class Plan:
     regions: int = 3
     loss: float = 0
 
-    def has_known_faults(self) -> bool:
-        """Whether the old binary is from before 0.3.0. The checks excuse nothing that a later release does."""
-        version = subprocess.check_output([self.old_binary, "--version"], text=True) if self.old_binary else ""
-        return version.startswith(("waystation 0.1.", "waystation 0.2."))
+    def is_release_before(self, *version: int) -> bool:
+        """Whether there is an old binary, and it is from before this version."""
+        printed = subprocess.check_output([self.old_binary, "--version"], text=True) if self.old_binary else ""
+        return bool(printed) and tuple(map(int, printed.split()[1].split(".")[:2])) < version
 
 
 class Testbed:
@@ -141,7 +141,9 @@ class Testbed:
         node.wipe()
 
     def start(self, node):
-        self.history.note("started", node=node.name, is_old=node.binary == self.plan.old_binary)
+        # Releases before 0.4.0 do not catch up with other regions when they start.
+        is_old = node.binary == self.plan.old_binary and self.plan.is_release_before(0, 4)
+        self.history.note("started", node=node.name, is_old=is_old)
         node.launch(seeds=self.members(node.cluster))
         self.on_start(node)
 
@@ -223,7 +225,8 @@ class Testbed:
         cleanup.callback(self._kill_all)
         self._add_first_nodes()
         special = {"old_node": None, "database_cluster": self.database_cluster}
-        if self.plan.has_known_faults():
+        # The checks excuse the known faults of releases before 0.3.0.
+        if self.plan.is_release_before(0, 3):
             special |= {"old_node": self.old_node and self.old_node.name, "old_cluster": self.old_cluster}
         self.history.note("setup", setup=self._family(), skew=self.plan.skew, **special)
         for node in self.nodes:
