@@ -3,12 +3,12 @@
 # Make installs what is missing, and then calls plain cargo. .cargo/config.toml has the settings of the build.
 
 SHELL := /bin/bash
-TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
+TARGET_DIR = $(shell $(if $(CARGO_TARGET_DIR),export CARGO_TARGET_DIR="$(CARGO_TARGET_DIR)";) . scripts/tools/paths.sh && echo "$$target")
 PYTHON := scripts/python.sh -m
 PYTEST := $(PYTHON) pytest
 # Put one of these before a command that takes BINARY. The second needs the prerequisite $(OPTIMISED).
 WITH_LATEST := BINARY=$$(scripts/tools/binary.sh) && export BINARY &&
-WITH_OPTIMISED := export BINARY="$(or $(BINARY),$(TARGET_DIR)/release/waystation)" &&
+WITH_OPTIMISED = export BINARY="$(or $(BINARY),$(TARGET_DIR)/release/waystation)" &&
 OPTIMISED := $(if $(BINARY),,build)
 POSTGRES := scripts/tools/postgres.sh
 PROFILE := release

@@ -13,7 +13,8 @@ namespace=(unshare --net --mount)
 [ "$(id -u)" = 0 ] || namespace+=(--map-root-user)
 "${namespace[@]}" true || { echo "contributing: no namespaces can be made here, so repeat this as root" >&2; exit 1; }
 [ ! -L target ] || { echo "contributing: target is a link, and the overlay would not cover where it leads" >&2; exit 1; }
-unset "${!GIT_@}" "${!RELAY_@}" BINARY CARGO_TARGET_DIR MAKEFLAGS
+unset "${!GIT_@}" "${!RELAY_@}" BINARY MAKEFLAGS
+export CARGO_TARGET_DIR=$PWD/target CARGO_BUILD_BUILD_DIR=$PWD/target
 
 # The section would fetch all this itself, but it runs without a network here.
 command -v ip >/dev/null || deploy/debian/require.sh iproute2

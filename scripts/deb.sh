@@ -10,7 +10,7 @@ folder=${1:+$(realpath -m "$1")}
 [ -z "${BINARY:-}" ] || BINARY=$(realpath -m "$BINARY")
 cd "$(dirname "$0")/.."
 
-target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+. scripts/tools/paths.sh
 folder=${folder:-$target/debian}
 version=$(scripts/version.sh)
 

@@ -80,7 +80,7 @@ case ${1:-all} in
     *)
         [[ " $* " == *' -- '* ]] || set -- "$@" --
         provide "$@"
-        cargo_test "$@" --include-ignored
+        RUST_TEST_THREADS=${RUST_TEST_THREADS:-$(nproc)} cargo_test "$@" --include-ignored
         ;;
 esac
 

@@ -186,7 +186,7 @@ class TestInChromium:
 
             def bob_sees_her_type() -> bool:
                 carol.press("#text", "x")
-                return chat.bob.text_content("#typing") == "Carol is typing…"
+                return bool(chat.bob.text_content("#typing") == "Carol is typing…")
 
             until("Bob sees that Carol types", bob_sees_her_type, TIMEOUT_SECONDS)
             write(carol, "Hello, all")
