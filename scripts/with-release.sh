@@ -32,7 +32,8 @@ build_release() (
     rocksdb=$(scripts/tools/rocksdb.sh)
     ln -s "$rocksdb" "$source/waystation-rocksdb"
     CARGO_INCREMENTAL=0 CARGO_BUILD_BUILD_DIR=$target cargo build --locked --config "$source/profiles.toml" \
-        --manifest-path "$source/Cargo.toml" --target-dir "$source/target" --features tokio/test-util
+        --config profile.dev.debug=0 --manifest-path "$source/Cargo.toml" --target-dir "$source/target" \
+        --features tokio/test-util
     mkdir -p "$cache"
     cp "$source/target/debug/waystation" "$WAYSTATION_RELEASED.$$"
     mv "$WAYSTATION_RELEASED.$$" "$WAYSTATION_RELEASED"
