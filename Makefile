@@ -3,7 +3,7 @@
 # Make installs what is missing, and then calls plain cargo. .cargo/config.toml has the settings of the build.
 
 SHELL := /bin/bash
-TARGET_DIR = $(shell $(if $(CARGO_TARGET_DIR),export CARGO_TARGET_DIR="$(CARGO_TARGET_DIR)";) . scripts/tools/paths.sh && echo "$$target")
+TARGET_DIR = $(shell $(if $(CARGO_TARGET_DIR),export CARGO_TARGET_DIR="$(CARGO_TARGET_DIR)";) . scripts/tools/paths.sh && target_dir)
 PYTHON := scripts/python.sh -m
 PYTEST := $(PYTHON) pytest
 # Put one of these before a command that takes BINARY. The second needs the prerequisite $(OPTIMISED).

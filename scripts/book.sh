@@ -9,12 +9,13 @@
 set -euo pipefail
 [ -z "${BOOK_DIR:-}" ] || BOOK_DIR=$(realpath -m "$BOOK_DIR")
 cd "$(dirname "$0")/.."
+. scripts/tools/paths.sh
 
 MDBOOK=0.5.2
 
 fail() { printf 'book: %s\n' "$*" >&2; exit 1; }
 
-site=${BOOK_DIR:-${CARGO_TARGET_DIR:-$PWD/target}/book}
+site=${BOOK_DIR:-$(target_dir)/book}
 # mdBook deletes everything in the folder.
 [ ! -e "$site" ] || [ -z "$(ls -A "$site")" ] || grep -qs mdBook "$site/.nojekyll" ||
     fail "$site holds other files than a site; choose another BOOK_DIR"

@@ -11,7 +11,7 @@ folder=${1:+$(realpath -m "$1")}
 cd "$(dirname "$0")/.."
 
 . scripts/tools/paths.sh
-folder=${folder:-$target/debian}
+folder=${folder:-$(target_dir)/debian}
 version=$(scripts/version.sh)
 
 fail() { printf 'deb: %s\n' "$*" >&2; exit 1; }
@@ -29,7 +29,7 @@ deploy/debian/require.sh dpkg-dev debhelper help2man
 if [ -z "${BINARY:-}" ]; then
     scripts/prepare.sh
     CARGO_PROFILE_RELEASE_LTO=fat cargo build --release -p waystation
-    BINARY=$target/release/waystation
+    BINARY=$(target_dir)/release/waystation
 fi
 [ -x "$BINARY" ] || fail "BINARY=$BINARY is no program"
 

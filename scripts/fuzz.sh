@@ -14,7 +14,7 @@ set -euo pipefail
 seconds=${1:?usage: fuzz.sh SECONDS_EACH}
 cd "$(dirname "$0")/.."
 . scripts/tools/paths.sh
-builds=$target/fuzz
+builds=$(target_dir)/fuzz
 host=$(rustc -vV | sed -n 's/^host: //p')
 
 say() { printf 'fuzz: %s\n' "$*" >&2; }

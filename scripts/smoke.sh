@@ -10,7 +10,7 @@
 set -euo pipefail
 
 . "$(dirname "$0")/tools/paths.sh"
-binary=${BINARY:-$target/debug/waystation}
+binary=${BINARY:-$(target_dir)/debug/waystation}
 base=${SMOKE_PORT:-18300}
 TIMEOUT_SECS=60
 CLIENTS=0 ADMIN=1 GOSSIP=2 TURN=3

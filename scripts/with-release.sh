@@ -31,7 +31,7 @@ build_release() (
     # Releases before 0.5.0 lack crates/rocksdb. Their linker looks in ROCKSDB_LIB_DIR, which is a relative path.
     rocksdb=$(scripts/tools/rocksdb.sh)
     ln -s "$rocksdb" "$source/waystation-rocksdb"
-    CARGO_INCREMENTAL=0 CARGO_BUILD_BUILD_DIR=$target cargo build --locked --config "$source/profiles.toml" \
+    CARGO_INCREMENTAL=0 CARGO_BUILD_BUILD_DIR=$(target_dir) cargo build --locked --config "$source/profiles.toml" \
         --config profile.dev.debug=0 --manifest-path "$source/Cargo.toml" --target-dir "$source/target" \
         --features tokio/test-util
     mkdir -p "$cache"

@@ -7,7 +7,7 @@ set -euo pipefail
 
 binary=${BINARY:-}
 if [ -z "$binary" ]; then
-    for built in "$target"/{release,debug}/waystation; do
+    for built in "$(target_dir)"/{release,debug}/waystation; do
         [ ! "$built" -nt "$binary" ] || binary=$built
     done
 fi
