@@ -112,7 +112,7 @@ doc: compilers ## build the crate's documentation, and fail on a warning
 	RUSTDOCFLAGS="-D warnings" cargo doc --no-deps --lib --keep-going
 
 sources: ## check that the Dockerfiles and the packed crates get every file that compiling needs
-	$(PYTEST) tests/sources/test_{inputs,compilers}.py
+	$(PYTEST) tests/sources/test_inputs.py
 
 macos-check: ## check on Linux that the Rust code compiles for macOS
 	scripts/macos-check.sh

@@ -15,6 +15,7 @@ PROGRAMS = [
 ]
 # A stand-in ends with the exit code CODE if its command line begins with a match of BROKEN.
 STAND_IN = '#!/bin/bash\n[[ ! "${0##*/} $*" =~ ^(${BROKEN:-nothing}) ]] || exit "${CODE:-1}"\n'
+COMMIT = "git init -q && git add -A && git -c user.name=Test -c user.email=test@example.org commit -qm Test"
 
 
 @pytest.fixture
@@ -92,8 +93,7 @@ def test_suites_that_wait_run_side_by_side(clone):
 def test_the_kept_copy_follows_a_fresh_clone_by_content_and_not_by_date(clone, tmp_path):
     copy = tmp_path / ".cache/waystation/ci"
     shutil.rmtree(clone / "target")
-    commit = "git init -q && git add -A && git -c user.name=Test -c user.email=test@example.org commit -qm Test"
-    assert run(clone, f"touch same deleted && {commit} && .ci/run smoke")[0] == 0
+    assert run(clone, f"touch same deleted && {COMMIT} && .ci/run smoke")[0] == 0
     (copy / "target").mkdir()
     for name in "target/built", "left-over":
         (copy / name).touch()
@@ -104,6 +104,16 @@ def test_the_kept_copy_follows_a_fresh_clone_by_content_and_not_by_date(clone, t
     assert (copy / "scripts/smoke.sh").stat().st_mtime_ns > written == (copy / "same").stat().st_mtime_ns
     assert {path.name for path in copy.iterdir()} == {".ci", ".git", "bin", "new", "same", "scripts", "target"}
     assert (copy / "target/built").exists()
+
+
+@pytest.mark.parametrize(("gibibytes", "is_kept"), [(30, True), (31, False)])
+def test_the_kept_build_is_deleted_once_it_is_too_large(clone, tmp_path, gibibytes, is_kept):
+    build = tmp_path / "copy/target"
+    build.mkdir(parents=True)
+    (clone / "bin/du").write_text(f"#!/bin/sh\nprintf '{gibibytes}\\ttarget\\n'\n")
+    (clone / "bin/du").chmod(0o755)
+    assert run(clone, f"{COMMIT} && .ci/mirror.sh ../copy")[0] == 0
+    assert build.exists() == is_kept
 
 
 def test_each_concern_is_in_one_tier_so_that_the_workflow_can_give_it_a_job(clone):
