@@ -81,7 +81,8 @@ impl Shell {
 
     /// Starts a command line in Bash. Begin it with `exec` if the test sends it a signal.
     fn start(&self, line: &str) -> Child {
-        let mut bash = Command::new("bash");
+        // To look for Bash on another PATH, Rust would fork this process, which holds the nodes of many tests.
+        let mut bash = Command::new("/bin/bash");
         bash.args(["-o", "pipefail", "-c", line]).current_dir(&self.directory);
         bash.env_clear().envs(self.variables.iter().cloned()).kill_on_drop(true);
         bash.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()

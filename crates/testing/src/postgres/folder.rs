@@ -85,10 +85,12 @@ fn user() -> Option<u32> {
 
 /// A command without the variables of the developer, such as PGHOST, which would lead it to another server.
 fn as_user(program: impl AsRef<OsStr>) -> Command {
-    let mut command = Command::new(program);
+    // `Command::uid` would fork this process, which is slow when it holds the nodes of many tests.
+    let mut command = Command::new("/usr/bin/env");
     command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
     if let Some(user) = user() {
-        command.uid(user).gid(user);
+        command.args(["setpriv", "--clear-groups", &format!("--reuid={user}"), &format!("--regid={user}")]);
     }
+    command.arg(program);
     command
 }
