@@ -9,15 +9,13 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-namespace=(unshare --net --mount)
-[ "$(id -u)" = 0 ] || namespace+=(--map-root-user)
-"${namespace[@]}" true || { echo "contributing: no namespaces can be made here, so repeat this as root" >&2; exit 1; }
+# This fails before the build if the machine allows no namespaces.
+scripts/tools/isolated.sh true
 [ ! -L target ] || { echo "contributing: target is a link, and the overlay would not cover where it leads" >&2; exit 1; }
 unset "${!GIT_@}" "${!RELAY_@}" BINARY MAKEFLAGS
 export CARGO_TARGET_DIR=$PWD/target CARGO_BUILD_BUILD_DIR=$PWD/target
 
 # The section would fetch all this itself, but it runs without a network here.
-command -v ip >/dev/null || deploy/debian/require.sh iproute2
 command -v curl >/dev/null || deploy/debian/require.sh curl
 scripts/python.sh -c ''
 scripts/prepare.sh
@@ -27,8 +25,7 @@ work=$(mktemp -d -t waystation-contributing-XXXXXX)
 trap 'rmdir "$work"' EXIT
 export CONTRIBUTING_COPY=$PWD GIT_DIR=$work/git GIT_WORK_TREE=$PWD CARGO_NET_OFFLINE=true no_proxy=127.0.0.1
 # Cargo's lock keeps other builds from changing the files below the overlay.
-flock target/debug/.cargo-lock "${namespace[@]}" bash -eus "$work" <<'END'
-ip link set lo up
+flock target/debug/.cargo-lock scripts/tools/isolated.sh unshare --mount bash -eus "$work" <<'END'
 mount -t tmpfs tmpfs "$1"
 mkdir "$1"/{upper,work}
 mount -t overlay -o "lowerdir=.,upperdir=$1/upper,workdir=$1/work" overlay "$CONTRIBUTING_COPY"
