@@ -44,13 +44,14 @@ check_shell() {
 }
 
 check_python() {
-    local mypy=(scripts/python.sh -m mypy --strict)
+    local target mypy=(scripts/python.sh -m mypy --strict)
+    target=$(target_dir)
     scripts/python.sh -m ruff check --no-cache --quiet
-    files '*.py' ':!tests' | xargs -d '\n' "${mypy[@]}" --cache-dir "$(target_dir)/mypy"
+    files '*.py' ':!tests' | xargs -d '\n' "${mypy[@]}" --cache-dir "$target/mypy"
     # Test functions need no annotations, and these files import older helpers, which are not checked.
     files tests/{attachments,client,harness,overload,soak,sources}/'*.py' \
         'tests/nemesis/*library*.py' tests/examples/{'*chat*','*tokens',conversation}.py |
-        xargs -d '\n' "${mypy[@]}" --cache-dir "$(target_dir)/mypy-tests" --follow-imports silent \
+        xargs -d '\n' "${mypy[@]}" --cache-dir "$target/mypy-tests" --follow-imports silent \
             --allow-untyped-calls --allow-untyped-defs --allow-incomplete-defs
 }
 
