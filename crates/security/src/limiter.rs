@@ -102,9 +102,10 @@ pub type AddressLimiter<C = DefaultClock> = KeyedLimiter<AddressKey, C>;
 
 /// Limits each key to a number of requests in a minute, or in another period. All of them may be used at once.
 ///
-/// At most `tracked` keys have a budget of their own. While the table is full, all other keys share one more budget of
-/// the same size. So a flood of keys uses bounded memory, and keys that were tracked before it keep their budgets.
-/// Once a minute, a request removes the keys whose budgets are full again.
+/// At most `tracked` keys have a budget of their own. A full table makes room for a new key by forgetting the keys that
+/// have at least half of their budget left. If there are none, all further keys share one more budget of the same size.
+/// So a flood of keys uses bounded memory, and forgives nobody who is near the limit. Once a minute, a request also
+/// removes the keys whose budgets are full again.
 #[derive(Debug)]
 pub struct KeyedLimiter<K: LimitKey, C: Clock = DefaultClock> {
     rate: ArcSwap<Rate<K, C>>,
@@ -122,6 +123,8 @@ struct Rate<K: LimitKey, C: Clock> {
     created: C::Instant,
     /// The age of the limiter at its next sweep, in seconds.
     next_sweep: AtomicU64,
+    /// The age of the limiter before which a full table is not searched for room again, in seconds.
+    next_search: AtomicU64,
 }
 
 impl<K: LimitKey> KeyedLimiter<K> {
@@ -153,7 +156,8 @@ impl<K: LimitKey, C: Clock> KeyedLimiter<K, C> {
         let quota = quota(most, time);
         let limiter = RateLimiter::new(quota, states.clone(), clock);
         let price = quota.replenish_interval().into();
-        let rate = Rate { limiter, most, time, states, price, created, next_sweep: SWEEP_SECS.into() };
+        let (next_sweep, next_search) = (SWEEP_SECS.into(), 0.into());
+        let rate = Rate { limiter, most, time, states, price, created, next_sweep, next_search };
         Self { rate: ArcSwap::from_pointee(rate) }
     }
 
@@ -166,7 +170,7 @@ impl<K: LimitKey, C: Clock> KeyedLimiter<K, C> {
         let refused = |until: governor::NotUntil<C::Instant>| RateLimited {
             retry_after: until.wait_time_from(rate.limiter.clock().now()),
         };
-        rate.sweep_if_due();
+        rate.make_room(&key);
         rate.limiter.check_key(&key).map_err(refused)
     }
 
@@ -175,7 +179,7 @@ impl<K: LimitKey, C: Clock> KeyedLimiter<K, C> {
     #[must_use]
     pub fn check_many(&self, key: K, how_many: NonZeroU32) -> bool {
         let rate = self.rate.load();
-        rate.sweep_if_due();
+        rate.make_room(&key);
         matches!(rate.limiter.check_key_n(&key, how_many), Ok(Ok(())))
     }
 
@@ -186,7 +190,7 @@ impl<K: LimitKey, C: Clock> KeyedLimiter<K, C> {
     pub fn check_up_to(&self, key: K, wanted: NonZeroU32) -> Result<NonZeroU32, RateLimited> {
         let rate = self.rate.load();
         let taken = wanted.min(rate.most);
-        rate.sweep_if_due();
+        rate.make_room(&key);
         match rate.limiter.check_key_n(&key, taken) {
             Ok(Ok(())) => Ok(taken),
             Ok(Err(until)) => Err(RateLimited { retry_after: until.wait_time_from(rate.limiter.clock().now()) }),
@@ -210,13 +214,22 @@ impl<K: LimitKey, C: Clock> KeyedLimiter<K, C> {
 }
 
 impl<K: LimitKey, C: Clock> Rate<K, C> {
-    /// Removes the keys whose budgets are full again, if that is due.
-    fn sweep_if_due(&self) {
-        let age = Duration::from(self.limiter.clock().now().duration_since(self.created)).as_secs();
-        let postpone = |due| (age >= due).then_some(age + SWEEP_SECS);
+    /// Removes the keys whose budgets are full again if that is due, and more of them if `key` would not fit otherwise.
+    fn make_room(&self, key: &K) {
+        let age = Duration::from(self.limiter.clock().now().duration_since(self.created));
+        let postpone = |due| (age.as_secs() >= due).then_some(age.as_secs() + SWEEP_SECS);
         if self.next_sweep.fetch_update(Ordering::Relaxed, Ordering::Relaxed, postpone).is_ok() {
             self.limiter.retain_recent();
             self.limiter.shrink_to_fit();
+        }
+        let (mut map, tracked) = (self.states.map.lock(), self.states.tracked);
+        if map.len() >= tracked && !map.contains_key(key) && age.as_secs() >= self.next_search.load(Ordering::Relaxed) {
+            let half_used = Nanos::from(age + self.time / 2);
+            map.retain(|key, full_again| *full_again > half_used || *key == K::OVERFLOW);
+            // A search reads the whole table, so one that has found little is not repeated for each request.
+            if map.len() >= tracked - tracked / 64 {
+                self.next_search.store(age.as_secs() + 1, Ordering::Relaxed);
+            }
         }
     }
 }
@@ -382,11 +395,19 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_of_addresses_shares_one_budget_and_bounded_memory() {
-        let (limiter, clock) = limiter(2, 3);
-        (0..3).for_each(|n| limiter.check(key(n)).unwrap());
+    fn a_full_table_refuses_no_first_request_and_forgives_no_heavy_key() {
+        let (limiter, _) = limiter(10, 100);
+        (0..10).for_each(|_| limiter.check(key(0)).unwrap());
+        assert!((1..1000).all(|n| (0..3).all(|_| limiter.check(key(n)).is_ok())));
+        assert!(limiter.tracked() <= 100 && limiter.check(key(0)).is_err());
+    }
+
+    #[test]
+    fn a_flood_of_heavy_addresses_shares_one_budget_and_bounded_memory() {
+        let (limiter, clock) = limiter(3, 3);
+        [0, 0, 1, 1, 2, 2].into_iter().for_each(|n| limiter.check(key(n)).unwrap());
         let passed = (100..200).filter(|n| limiter.check(key(*n)).is_ok()).count();
-        assert_eq!(passed, 2);
+        assert_eq!(passed, 3);
         assert_eq!(limiter.tracked(), 4);
         assert!(limiter.check(key(0)).is_ok(), "a tracked address keeps its own budget");
         clock.advance(Duration::from_secs(120));
