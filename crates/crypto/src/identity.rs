@@ -51,6 +51,20 @@ pub enum KeyError {
 }
 
 impl ClientId {
+    /// Reads a libp2p peer id in base 58. Returns `None` unless it contains an Ed25519 key.
+    #[must_use]
+    pub fn from_peer_id(text: &str) -> Option<Self> {
+        let mut peer_id = [0; PEER_ID_PREFIX.len() + PUBLIC_KEY_BYTES];
+        let length = bs58::decode(text).onto(&mut peer_id[..]).ok()?;
+        key_of_peer_id(&peer_id[..length]).map(Self)
+    }
+
+    /// Returns the libp2p peer id of this key, in base 58.
+    #[must_use]
+    pub fn peer_id(self) -> String {
+        bs58::encode([PEER_ID_PREFIX, &self.0].concat()).into_string()
+    }
+
     fn to_x25519(self) -> Result<[u8; 32], KeyError> {
         let mut converted = [0; 32];
         crypto_sign_ed25519_pk_to_curve25519(&mut converted, &self.0).map_err(|_| KeyError::NotOnCurve)?;
@@ -72,12 +86,8 @@ impl FromStr for ClientId {
     type Err = KeyError;
 
     fn from_str(text: &str) -> Result<Self, KeyError> {
-        let key = hex::FromHex::from_hex(text).ok().or_else(|| {
-            let mut peer_id = [0; PEER_ID_PREFIX.len() + PUBLIC_KEY_BYTES];
-            let length = bs58::decode(text).onto(&mut peer_id[..]).ok()?;
-            key_of_peer_id(&peer_id[..length])
-        });
-        let id = Self(key.ok_or(KeyError::IdForm)?);
+        let id = hex::FromHex::from_hex(text).ok().map(Self).or_else(|| Self::from_peer_id(text));
+        let id = id.ok_or(KeyError::IdForm)?;
         id.to_x25519().map(|_| id)
     }
 }

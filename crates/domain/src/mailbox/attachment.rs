@@ -22,6 +22,19 @@ pub const RELEASE_RANK: u64 = MANIFEST_RANK + 1;
 
 const MARK: &[u8; 8] = b"attached";
 
+/// A short hash of a user's public key, by which a store finds what belongs to that user.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct OwnerHash(pub [u8; 8]);
+
+impl OwnerHash {
+    /// The hash of this public key.
+    #[must_use]
+    pub fn of(key: &[u8]) -> Self {
+        let digest = digest(&[b"owner", key]);
+        Self(std::array::from_fn(|at| digest[at]))
+    }
+}
+
 impl MailboxKey {
     /// The mailbox of an attachment. No client can open it, and only `owner` can write to it.
     ///
@@ -30,7 +43,7 @@ impl MailboxKey {
     #[must_use]
     pub fn attachment(owner: &[u8; 32], id: &[u8; 32]) -> Self {
         let mut key = digest(&[b"attachment", owner, id]);
-        key[16..24].copy_from_slice(&digest(&[b"owner", owner])[..8]);
+        key[16..24].copy_from_slice(&OwnerHash::of(owner).0);
         key[24..].copy_from_slice(MARK);
         Self(key)
     }
@@ -41,10 +54,10 @@ impl MailboxKey {
         self.0.ends_with(MARK)
     }
 
-    /// Whether this is the mailbox of an attachment that `owner` has uploaded.
+    /// The user who has uploaded the attachment, or `None` if this is another kind of mailbox.
     #[must_use]
-    pub fn is_attachment_of(&self, owner: &[u8; 32]) -> bool {
-        self.is_attachment() && self.0[16..] == Self::attachment(owner, &[0; 32]).0[16..]
+    pub fn uploader(&self) -> Option<OwnerHash> {
+        self.is_attachment().then(|| OwnerHash(std::array::from_fn(|at| self.0[16 + at])))
     }
 }
 
@@ -69,7 +82,8 @@ mod tests {
     #[test]
     fn the_key_of_an_attachment_tells_its_owner() {
         let key = MailboxKey::attachment(&[1; 32], &[2; 32]);
-        assert!(key.is_attachment_of(&[1; 32]) && !key.is_attachment_of(&[2; 32]));
+        assert_eq!(key.uploader(), Some(OwnerHash::of(&[1; 32])));
+        assert_ne!(key.uploader(), Some(OwnerHash::of(&[2; 32])));
         assert_ne!(key, MailboxKey::attachment(&[1; 32], &[3; 32]));
         assert!(!MailboxKey::blobs("attached").is_attachment());
     }
