@@ -118,6 +118,7 @@ async fn measure(binary: &Path, nodes: usize, share: f64) -> anyhow::Result<Resu
     let mut operations = Vec::new();
     for operation in Operation::ALL {
         let name = operation.name();
+        cluster.avoid_first_sweeps();
         let cost = runner.run(operation).await.with_context(|| format!("{name}, with {nodes} nodes"))?;
         let Cost { frames, packets, segments, cpu_ms } = cost;
         let remark = if cluster.is_settled()? { "" } else { "  (the cluster did not stay settled)" };

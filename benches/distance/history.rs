@@ -1,18 +1,11 @@
 //! Measures how long a blob waits after a link has returned, between regions with many old purges and idle clients.
 
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
-use futures::{StreamExt, TryStreamExt, stream};
-use prost::Message;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
-use waystation::cluster::proto::MailPurge;
-use waystation::domain::mailbox::MailboxKey;
-use waystation::platform::time::now;
-use waystation::store::data_dir::STORE;
-use waystation::store::{Record, RecordKind, Records, RocksStore};
+use waystation_history::{History, Store};
 
 use super::line::{Line, Reading, Shape};
 use super::regions::{Relays, await_links};
@@ -32,13 +25,12 @@ const PATIENCE: Duration = Duration::from_secs(90);
 const SETTLING: Duration = Duration::from_secs(10);
 
 pub async fn measure() -> anyhow::Result<()> {
-    let purges: u64 = number("REGION_BENCH_PURGES", 100_000, 0..=131_072)?;
+    let purges: u64 = number("REGION_BENCH_PURGES", 100_000, 0..=10_000_000)?;
     let clients: usize = number("REGION_BENCH_CLIENTS", 5_000, 0..=9_000)?;
     let (shape, directories) = (Shape::read(MBIT)?, [tempfile::tempdir()?, tempfile::tempdir()?]);
     println!("A link returns after {purges} purges, beside {clients} idle clients without a proof, with {shape}:");
-    for directory in &directories {
-        fill(directory.path(), purges).await?;
-    }
+    let stores = directories.iter().map(|directory| Ok(vec![Store::in_directory("", directory.path())?]));
+    History { purges, ..History::default() }.write(&stores.collect::<anyhow::Result<Vec<_>>>()?).await?;
     let line = Line::open(shape, [free_port(), free_port()]).await?;
     let relays = Relays::on(&line);
     let first = relays.start(0, Some(directories[0].path()))?;
@@ -68,18 +60,6 @@ pub async fn measure() -> anyhow::Result<()> {
         println!("  a blob after {trips:.1} round trips; {} bytes in all, for {sessions} sessions", forth + back);
     }
     Ok(())
-}
-
-/// Records the same purges as in every other store, with times by this store's clock.
-async fn fill(directory: &Path, count: u64) -> anyhow::Result<()> {
-    let store = RocksStore::open(&directory.join(STORE))?;
-    let record = |epoch: u64| {
-        let mailbox = MailboxKey::blobs(&epoch.to_string()).0;
-        let purge = MailPurge { mailbox: mailbox.to_vec().into(), epoch, until_ms: now().0, ..MailPurge::default() };
-        let key = format!("{}mailbox/{}", RecordKind::Purge.prefix(), hex::encode(mailbox));
-        Records::put(&store, key.into(), Record::lasting(purge.encode_to_vec()), now())
-    };
-    Ok(stream::iter(1..=count).map(Ok).try_for_each_concurrent(1_000, record).await?)
 }
 
 async fn link_is(relay: &Server, is_up: bool) -> anyhow::Result<()> {

@@ -26,6 +26,11 @@ const WAVE: usize = 10;
 /// Time for which the CPU time of the nodes is measured after each wave.
 const SAMPLE: Duration = Duration::from_secs(3);
 
+/// The age at which a node first sweeps its store and asks all others for their clocks, and the longest time that such a
+/// sweep or a measurement takes.
+const FIRST_SWEEP: Duration = Duration::from_secs(300);
+const SWEEP_MARGIN: Duration = Duration::from_secs(60);
+
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The settings of all nodes. No limit of a rate is reached.
@@ -60,6 +65,8 @@ pub struct Cluster {
     pub nodes: Vec<Node>,
     /// The gossip port of the first node.
     seed: Option<u16>,
+    /// When each node was started.
+    starts: Vec<Instant>,
 }
 
 impl Cluster {
@@ -127,6 +134,7 @@ impl Cluster {
         ];
         own.extend(directory.map(|directory| ("RELAY_DATA_DIR", directory.display().to_string())));
         self.seed.get_or_insert(gossip);
+        self.starts.push(Instant::now());
         let (binary, p2p, turn) = (binary.to_owned(), p2p.parse()?, (Ipv4Addr::LOCALHOST, turn).into());
         Ok(move || {
             let settings: Vec<_> = own.iter().map(|(name, value)| (*name, value.as_str())).chain(SETTINGS).collect();
@@ -154,6 +162,15 @@ impl Cluster {
             sleep(Duration::from_millis(250));
         }
         Ok(())
+    }
+
+    /// Waits for the first sweeps of all nodes if one could fall into the next measurement, whose frames it would add to.
+    pub fn avoid_first_sweeps(&self) {
+        if let [first, .., last] = self.starts[..]
+            && first.elapsed() + SWEEP_MARGIN > FIRST_SWEEP
+        {
+            sleep((FIRST_SWEEP + SWEEP_MARGIN).saturating_sub(last.elapsed()));
+        }
     }
 
     /// The sum of a metric over all nodes.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::load::gauge;
-use waystation_cluster::replicated_records::{RECOVERY_PROOF, SUBSCRIPTION, prefix_of_kind};
+use waystation_cluster::replicated_records::SharedKind;
 use waystation_edge::admin::RecordCounts;
 use waystation_edge::admin::proto::RecordCount;
 use waystation_observe::metrics::{Metrics, RecordLabel};
@@ -53,8 +53,8 @@ impl RecordCounter {
     async fn count(&self) -> Result<(), StoreError> {
         let kinds = [
             ("bindings", Bytes::from(RecordKind::Binding.prefix())),
-            ("proofs", prefix_of_kind(RECOVERY_PROOF)),
-            ("subscriptions", prefix_of_kind(SUBSCRIPTION)),
+            ("proofs", SharedKind::RecoveryProof.prefix()),
+            ("subscriptions", SharedKind::Subscription.prefix()),
             ("other", Bytes::new()),
         ];
         let totals = self.records.totals(&kinds.clone().map(|(_, prefix)| prefix)).await?;

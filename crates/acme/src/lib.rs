@@ -47,7 +47,6 @@ use waystation_security::seal::Seal;
 use waystation_security::server_certificate::ServerCertificate;
 
 pub use challenge::{ALPN, Challenges};
-pub use records::KIND as RECORD_KIND;
 pub use status::{NameStatus, RenewError};
 
 /// The parts of a node that ACME uses.

@@ -14,15 +14,12 @@ use serde::{Deserialize, Serialize};
 use super::backoff::Backoff;
 use super::failure::{Cause, Failure};
 use waystation_cluster::proto::SharedRecord;
-use waystation_cluster::replicated_records::ReplicatedRecords;
+use waystation_cluster::replicated_records::{ReplicatedRecords, SharedKind};
 use waystation_config::AcmeChallenge;
 use waystation_domain::clock::Millis;
 use waystation_domain::digest;
 use waystation_platform::time;
 use waystation_security::seal::Seal;
-
-/// The kind of all these records.
-pub const KIND: &str = "acme";
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -181,7 +178,7 @@ impl Records {
     pub(super) async fn of_other_authorities(&self, also: Option<&str>) -> Result<Vec<Self>, Failure> {
         let mut ids = Vec::new();
         for prefix in [Account::PREFIX, Certificate::PREFIX] {
-            ids.extend(self.replicated.ids_here(KIND, prefix, MAX_SCANNED).await?);
+            ids.extend(self.replicated.ids_here(SharedKind::Acme, prefix, MAX_SCANNED).await?);
         }
         let authorities: BTreeSet<_> = ids.iter().filter_map(|id| id.split('/').nth(1)).chain(also).collect();
         Ok(authorities.into_iter().filter(|other| *other != self.authority()).map(|other| self.of(other)).collect())
@@ -198,12 +195,12 @@ impl Records {
 
     /// Reads this node's copy.
     pub(super) async fn here<T: Value>(&self, subject: &str) -> Result<Stored<T>, Failure> {
-        Ok(self.open(self.replicated.fetch_here(KIND, &self.id::<T>(subject)).await?))
+        Ok(self.open(self.replicated.fetch_here(SharedKind::Acme, &self.id::<T>(subject)).await?))
     }
 
     /// Reads the newest version that any live node has, and keeps a copy. Also returns whether all of them answered.
     pub(super) async fn newest<T: Value>(&self, subject: &str) -> Result<(Stored<T>, bool), Failure> {
-        let (record, is_complete) = self.replicated.fetch_from_all(KIND, &self.id::<T>(subject)).await?;
+        let (record, is_complete) = self.replicated.fetch_from_all(SharedKind::Acme, &self.id::<T>(subject)).await?;
         Ok((self.open(record), is_complete))
     }
 
@@ -215,9 +212,15 @@ impl Records {
         let now = time::now();
         let Millis(expires_ms) = now.plus(T::LIFETIME);
         let version = now.0.max(after.saturating_add(1));
-        let record =
-            SharedRecord { kind: KIND.to_owned(), id, tag: String::new(), value: sealed.into(), version, expires_ms };
-        self.replicated.store_at_all(record).await?;
+        let record = SharedRecord {
+            kind: SharedKind::Acme.into(),
+            id,
+            tag: String::new(),
+            value: sealed.into(),
+            version,
+            expires_ms,
+        };
+        self.replicated.store(record).await?;
         Ok(version)
     }
 

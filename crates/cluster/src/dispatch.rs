@@ -2,11 +2,11 @@
 
 use futures::TryFutureExt;
 
-use crate::proto::{Done, Outranked, frame::Body, reply};
+use crate::proto::{CompareRows, Done, Outranked, frame::Body, reply};
 use waystation_domain::clock::Epoch;
 use waystation_domain::ids::NodeRun;
 use waystation_domain::principal::Principal;
-use waystation_store::StoreError;
+use waystation_store::{RecordKind, StoreError};
 
 use super::links::{FrameHandler, pending_requests};
 use super::{Cluster, convert};
@@ -24,14 +24,28 @@ impl Cluster {
         }
     }
 
+    /// Compares a page of another node's key bindings, replicated records or purges with this store.
+    async fn answer_compare(self, from: NodeRun, page: CompareRows) -> Result<reply::Body, StoreError> {
+        let prefix = match RecordKind::of(&page.after) {
+            Some(RecordKind::Purge) if !self.rows.purges.is_filled() => return Ok(pending_requests::busy()),
+            Some(kind @ (RecordKind::Binding | RecordKind::Replicated | RecordKind::Purge)) => kind.prefix(),
+            _ => return Ok(reply::Body::Failed("it does not compare these rows".to_owned())),
+        };
+        if page.after == RecordKind::Binding.prefix() {
+            self.claims.add_follower(&from);
+        }
+        self.rows.answer(prefix.as_bytes(), &page).await.map(reply::Body::RowsCompared)
+    }
+
     /// Handles a request in a task of its own, so that it does not delay the stream it came from, and sends the reply.
     fn spawn_reply(&self, from: &NodeRun, ask: u64, work: impl Future<Output = reply::Body> + Send + 'static) {
         let (links, to) = (self.links.clone(), from.clone());
         self.spawn(from, ask, async move { links.reply(&to, ask, work.await) });
     }
 
-    /// Like [`Cluster::spawn_reply`], for a step of a client's handshake, which must not wait for a stalled database.
-    fn spawn_for_handshake(&self, from: &NodeRun, ask: u64, work: impl Future<Output = reply::Body> + Send + 'static) {
+    /// Like [`Cluster::spawn_reply`], for a request that a client may be waiting for, and that therefore must not wait
+    /// for a stalled database.
+    fn spawn_for_client(&self, from: &NodeRun, ask: u64, work: impl Future<Output = reply::Body> + Send + 'static) {
         let (this, to) = (self.clone(), from.clone());
         self.spawn(from, ask, async move {
             this.reply_unless_stalled(work, |answer| this.links.reply(&to, ask, answer)).await;
@@ -93,14 +107,14 @@ impl FrameHandler for Cluster {
             Body::IndexReply(reply) => self.index.handle_reply(from, reply),
             Body::Claim(claim) => {
                 let claims = claims.clone();
-                self.spawn_for_handshake(from, ask, async move { reply::Body::Claim(claims.decide(&claim).await) });
+                self.spawn_for_client(from, ask, async move { reply::Body::Claim(claims.decide(&claim).await) });
             }
             Body::Bound(bound) => {
                 let answer = claims.clone().answer_bound(from.clone(), bound);
-                self.spawn_for_handshake(from, ask, answer.unwrap_or_else(failed));
+                self.spawn_for_client(from, ask, answer.unwrap_or_else(failed));
             }
             Body::BindingQuery(query) => {
-                self.spawn_for_handshake(from, ask, claims.clone().answer_query(query).unwrap_or_else(failed));
+                self.spawn_for_client(from, ask, claims.clone().answer_query(query).unwrap_or_else(failed));
             }
             Body::BindingsSpread(batch) => {
                 self.spawn_result(from, ask, claims.clone().answer_spread(from.clone(), batch))
@@ -108,7 +122,11 @@ impl FrameHandler for Cluster {
             Body::BindingsCompare(page) => {
                 self.spawn_result(from, ask, claims.clone().answer_compare(from.clone(), page))
             }
-            Body::StoreShared(store) => self.spawn_reply(from, ask, records.clone().answer_store(store)),
+            Body::CompareRows(page) => {
+                self.spawn_for_client(from, ask, self.clone().answer_compare(from.clone(), page).unwrap_or_else(failed))
+            }
+            Body::CopyRows(batch) => self.spawn_result(from, ask, records.clone().answer_copy(batch)),
+            Body::StoreShared(store) => self.spawn_result(from, ask, records.clone().answer_store(store)),
             Body::FetchShared(fetch) => self.spawn_reply(from, ask, records.clone().answer_fetch(fetch)),
             Body::PushSlots(slots) => {
                 records.add_slots(from, slots);
@@ -139,6 +157,7 @@ impl FrameHandler for Cluster {
     fn link_up(&self, node: &NodeRun) {
         self.index.link_up(node);
         self.presence.link_up(node);
+        self.records.link_up(node);
         self.claims.may_have_missed(node);
     }
 }

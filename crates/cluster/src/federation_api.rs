@@ -10,7 +10,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use tokio::sync::Semaphore;
@@ -19,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::convert;
 use super::links::{AskError, LinkRefused, RemoteHalf};
 use super::proto::{
-    CircuitOpen, Locate, MailMoved, MailMoving, MailPurge, OwnersQuery, PullPage, PullRequest, frame::Body, reply,
+    CircuitOpen, Locate, MailMoved, MailMoving, OwnersQuery, PullPage, PullRequest, frame::Body, reply,
 };
 use super::quota::Tenant;
 use waystation_domain::clock::Epoch;
@@ -27,7 +26,6 @@ use waystation_domain::ids::StoreId;
 use waystation_domain::offload::StorageCapacity;
 use waystation_domain::principal::{Liveness, Principal};
 use waystation_runtime::slot::Slot;
-use waystation_store::StoreError;
 
 /// Time-out for a federated cluster to report who owns a name, or whether it serves a client. A cluster that does not
 /// answer in time is taken to serve, and to own, nothing; otherwise one that is down would keep every client from
@@ -183,19 +181,6 @@ pub trait FederationHandler: Send + Sync {
     fn cluster_removed(&self, _cluster: &ClusterName) {}
 }
 
-/// Gives [comparisons](super::copies) access to the records of purges, whose format only the mailbox service knows.
-#[async_trait]
-pub trait PurgeHandler: Send + Sync {
-    /// Identifies the purges in a record's value. Unlike their times, this number is the same in every store.
-    fn identify(&self, value: &Bytes) -> u64;
-
-    /// Returns the purges in a record's value that another cluster should apply, with times by this node's clock.
-    async fn export(&self, value: &Bytes) -> Result<Vec<MailPurge>, StoreError>;
-
-    /// Applies the purges that a cluster has exported to all stores of this one. Returns false if that must be retried.
-    async fn import(self: Arc<Self>, from: &ClusterName, purges: Vec<MailPurge>) -> bool;
-}
-
 /// The client and the handlers for federated clusters, each empty until its part has started.
 #[derive(Default)]
 pub struct FederationApi {
@@ -207,8 +192,6 @@ pub struct FederationApi {
     pub vault: Slot<dyn FederationHandler>,
     /// Handler of key bindings and records.
     pub copies: Slot<dyn FederationHandler>,
-    /// Handler of the records of purges.
-    pub purges: Slot<dyn PurgeHandler>,
 }
 
 impl FederationApi {
@@ -311,7 +294,6 @@ impl FederationApi {
         self.mailbox.clear();
         self.vault.clear();
         self.copies.clear();
-        self.purges.clear();
     }
 }
 

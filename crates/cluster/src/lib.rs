@@ -9,14 +9,20 @@
 //! | [`presence`] | finding the one node that serves a client | in the memory of two owner nodes | the loss of the owner nodes, but not of the serving node | the better liveness, then the newer epoch |
 //! | [`index`] | finding all nodes that have data or sessions for a key, without asking every node | in the memory of one owner node | the loss of the owner node, because nodes list their keys again | none: the answer is a set, which may hold too many nodes |
 //! | [`claims`] | a fact whose absence must be certain, even in a partition | in every store, for ever | the loss of all stores but one | the older binding |
-//! | [`replicated_records`] | small durable values that are looked up by id or tag | in the stores of two owner nodes and of the writer | restarts, and the loss of one store | the larger version |
+//! | [`replicated_records`] | small durable values that are looked up by id or tag | in the stores of two owner nodes and of the writer, or in every store | restarts, and the loss of one store | the larger version; lists merge by entry |
 //! | tables (`p2p::replicated`) | expiring entries that are listed or searched | in memory and in the store, at every node or at the owner nodes | restarts, and the loss of a store once the entry has spread | the larger stamp |
+//!
+//! A store that has missed key bindings, records or [`purges`] is repaired by a [`comparison`]. What nodes of older
+//! releases need instead is listed under [`capabilities`].
 //!
 //! If the data can stay on the node that received it, as blobs do, list its key in the index and ask that node over its
 //! [link](links). If the data must outlive that node, begin with a replicated record. Avoid sending data to every node,
 //! because that cost grows with the cluster.
 
+pub mod belongings;
+pub mod capabilities;
 pub mod claims;
+pub mod comparison;
 mod context;
 pub mod convert;
 pub mod copies;
@@ -24,7 +30,6 @@ mod copy_queues;
 mod dispatch;
 pub mod federation_api;
 pub mod gossip;
-mod handover;
 pub mod index;
 pub mod links;
 pub mod membership;
@@ -34,6 +39,7 @@ pub mod partition;
 pub mod pauses;
 pub mod presence;
 pub mod proto;
+pub mod purges;
 pub mod quota;
 pub mod remote;
 pub mod replicated_records;
@@ -55,16 +61,15 @@ use tokio::sync::{Semaphore, watch};
 use waystation_domain::ids::{NodeRun, StoreId};
 use waystation_domain::placement::KeyHash;
 use waystation_observe::metrics::Metrics;
-use waystation_platform::backoff::Backoff;
 use waystation_runtime::supervisor::Supervisor;
 use waystation_security::blocklist::Blocklist;
 use waystation_store::{Record, Records, StoreError};
 
 use claims::Claims;
+use comparison::Rows;
 use context::Context;
 use copies::Copies;
 use federation_api::FederationApi;
-use handover::ReplacedViews;
 use index::{Index, Topics};
 use links::{Answer, AskError, Links};
 pub use links::{FrameHandler, Services};
@@ -74,12 +79,6 @@ use proto::{frame::Body, reply};
 use replicated_records::ReplicatedRecords;
 pub use settings::ClusterSettings;
 use view::{Member, View};
-
-/// How often key bindings and replicated records are resent to owner nodes that have not confirmed them.
-const RESEND_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Upper bound of the backoff for repeating a handover after the store has failed.
-const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
 /// Most requests of other nodes handled at once that may use the disk or ask other nodes. Further ones are answered as
 /// busy.
@@ -115,8 +114,8 @@ pub struct Cluster {
     pub federation: Arc<FederationApi>,
     /// Copies key bindings and records to federated clusters.
     pub copies: Arc<Copies>,
-    /// This node's store, which is kept here only to detect that it has [stalled](stall).
-    own_store: Arc<dyn Records>,
+    /// This node's store, as comparisons read it.
+    pub rows: Arc<Rows>,
     /// Permits for requests of other nodes.
     permits: Arc<Semaphore>,
     metrics: Arc<Metrics>,
@@ -142,11 +141,12 @@ impl Cluster {
         let links = Links::new(settings, services.clone(), metrics.clone(), supervisor.clone());
         let context = Context::new(view, links, metrics.clone());
         let presence = Presence::new(me.clone(), context.clone(), grace);
-        let replicated = ReplicatedRecords::new(me.clone(), context.clone(), records.clone());
+        let rows = Rows::new(records);
+        let replicated = ReplicatedRecords::new(me.clone(), context.clone(), rows.clone());
         let blocks = replicated.blocks.clone();
-        let claims = Claims::new(context.clone(), presence.clone(), records.clone(), blocks, supervisor.clone());
+        let claims = Claims::new(context.clone(), presence.clone(), rows.clone(), blocks, supervisor.clone());
         let federation = Arc::default();
-        let copies = Copies::start(&context, &claims, &replicated, records.clone(), &federation, &supervisor);
+        let copies = Copies::start(&context, &claims, &replicated, rows.clone(), &federation, &supervisor);
         let Context { view, links, pauses, index, .. } = context;
         let permits = Arc::new(Semaphore::new(MAX_REQUESTS));
         let this = Self {
@@ -162,7 +162,7 @@ impl Cluster {
             services,
             federation,
             copies,
-            own_store: records,
+            rows,
             permits,
             metrics,
             supervisor,
@@ -187,6 +187,7 @@ impl Cluster {
     pub fn clear(&self) {
         self.links.clear();
         self.federation.clear();
+        self.rows.purges.clear();
         self.claims.clear();
     }
 
@@ -251,31 +252,24 @@ impl Cluster {
         Ok(self.claims.move_in(key, record).await? || self.records.move_in(key, record).await?)
     }
 
-    /// Follows the view until membership ends. Sending records to their new owner nodes can take long, and links and
-    /// services do not wait for it.
+    /// Follows the view until membership ends. Repairing other stores can take long, and links and services do not wait
+    /// for it.
     async fn follow(&self) {
         let mut changes = self.view.clone();
         let first = changes.borrow_and_update().clone();
         self.links.follow(&first);
         self.index.follow();
-        let ((linked, views), replaced) = (watch::channel(first), ReplacedViews::default());
-        // Nodes that are in the first view may lack what this store has.
-        replaced.add(Arc::new(View::empty(self.me.clone())));
+        let (linked, views) = watch::channel(first);
         tokio::join!(
-            self.keep_links(changes, linked, &replaced),
+            self.keep_links(changes, linked),
             self.claims.keep_up(views.clone()),
             self.claims.apply_releases(&self.records),
-            self.keep_owners(views, &replaced)
+            self.records.keep_repaired(views)
         );
     }
 
     /// Updates links and services as soon as the view changes, and passes the view on to `linked`.
-    async fn keep_links(
-        &self,
-        mut changes: watch::Receiver<Arc<View>>,
-        linked: watch::Sender<Arc<View>>,
-        replaced: &ReplacedViews,
-    ) {
+    async fn keep_links(&self, mut changes: watch::Receiver<Arc<View>>, linked: watch::Sender<Arc<View>>) {
         while changes.changed().await.is_ok() {
             let before = linked.borrow().clone();
             let now = changes.borrow_and_update().clone();
@@ -288,51 +282,8 @@ impl Cluster {
             if before.others().any(|node| !now.is_live(&node.run)) {
                 self.copies.node_lost();
             }
-            replaced.add(before);
             linked.send_replace(now);
         }
-    }
-
-    /// Hands key bindings and replicated records over to their new owner nodes after each change of `views`. The links
-    /// to those nodes exist by then. If the store fails, the whole handover is repeated with backoff.
-    async fn keep_owners(&self, mut views: watch::Receiver<Arc<View>>, replaced: &ReplacedViews) {
-        let mut backoff = Backoff::new(RESEND_INTERVAL, MAX_BACKOFF);
-        loop {
-            let now = views.borrow_and_update().clone();
-            let delay = match self.hand_over(&replaced.take(), &now).await {
-                Ok(is_done) => {
-                    backoff.reset();
-                    (!is_done).then_some(RESEND_INTERVAL)
-                }
-                Err(error) => {
-                    tracing::error!(
-                        %error,
-                        "cannot read the store to send name claims and replicated records to their new owner nodes; \
-                         will retry"
-                    );
-                    self.supervisor.record_error("cluster upkeep", &error);
-                    // Some records were sent and others not, so every other node counts as a new owner.
-                    replaced.add(Arc::new(View::empty(now.me.clone())));
-                    Some(backoff.next(rand::random()))
-                }
-            };
-            let is_due = async {
-                if delay.is_none() {
-                    self.claims.has_unstored().await;
-                }
-                tokio::time::sleep(delay.unwrap_or(RESEND_INTERVAL)).await;
-            };
-            tokio::select! {
-                changed = views.changed() => if changed.is_err() { return },
-                () = is_due => {}
-            }
-        }
-    }
-
-    /// Runs one handover. Returns whether all owner nodes have confirmed all bindings and records.
-    async fn hand_over(&self, before: &[Arc<View>], now: &Arc<View>) -> Result<bool, StoreError> {
-        let claims = self.claims.hand_over(before, now).await;
-        Ok(self.records.hand_over(before, now).await? & claims?)
     }
 }
 

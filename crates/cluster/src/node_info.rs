@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
+use super::capabilities::{Capabilities, Capability};
 use super::proto::PROTOCOL;
 use waystation_domain::ids::{Region, StoreId};
 
@@ -20,14 +21,6 @@ pub const MAX_EXTRA_BYTES: usize = 1024;
 pub const MAX_EXTRAS: usize = 16;
 
 const STORE: &str = "store";
-const INDEX: &str = "index";
-const ROWS: &str = "rows";
-const ADMIN: &str = "admin";
-const BINDINGS: &str = "bindings";
-const LIVE_MAIL: &str = "live-mail";
-const VAULT_RANKS: &str = "vault-ranks";
-const RESERVES_MEMORY: &str = "reserves-memory";
-const REFUSES_SENDERS: &str = "refuses-senders";
 const GRPC: &str = "grpc";
 const REGION: &str = "region";
 const VERSION: &str = "version";
@@ -57,23 +50,8 @@ pub struct NodeInfo {
     pub region: Region,
     /// The store that the node shares with others; `None` if it has one for itself.
     pub shared_store: Option<StoreId>,
-    /// Whether the node takes part in the index. Older releases do not.
-    pub has_index: bool,
-    /// Whether the node takes the rows of one that is evacuated. Older releases do not.
-    pub takes_rows: bool,
-    /// Whether the node answers the queries of other nodes' admin ports. Older releases do not.
-    pub answers_admin: bool,
-    /// Whether the node keeps all key bindings. Older releases keep only those for which they are an owner node.
-    pub has_all_bindings: bool,
-    /// Whether the node accepts blobs that are attached to their announcement, and reports its mailbox sessions to
-    /// nodes that have a session of the same mailbox. Older releases do neither.
-    pub has_live_mail: bool,
-    /// Whether the node accepts other clusters' reports about the sessions of vaults. Older releases do not.
-    pub follows_vaults: bool,
-    /// Whether the node answers `ReserveMemory`. Releases up to 0.2.1 do not.
-    pub reserves_memory: bool,
-    /// Whether the node lets recipients refuse senders. Releases up to 0.3.0 do not.
-    pub refuses_senders: bool,
+    /// What the node can do that older releases cannot.
+    pub capabilities: Capabilities,
     /// Release of the node.
     pub version: String,
     /// Version of the protocol between nodes.
@@ -114,14 +92,7 @@ impl NodeInfo {
             grpc,
             region,
             shared_store: None,
-            has_index: true,
-            takes_rows: true,
-            answers_admin: true,
-            has_all_bindings: true,
-            has_live_mail: true,
-            follows_vaults: true,
-            reserves_memory: true,
-            refuses_senders: true,
+            capabilities: Capabilities::from_keys(|_| true),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             protocol: PROTOCOL,
             draining: false,
@@ -129,6 +100,12 @@ impl NodeInfo {
             left: false,
             extras: BTreeMap::new(),
         }
+    }
+
+    /// Whether the node has a capability.
+    #[must_use]
+    pub fn has(&self, capability: Capability) -> bool {
+        self.capabilities.has(capability)
     }
 
     /// Whether the node leaves the ownership of names to others.
@@ -159,20 +136,10 @@ impl NodeInfo {
         ];
         let extras = self.extras.iter().map(|(key, value)| (format!("{EXTRA_PREFIX}{key}"), value.clone()));
         // Gossip sends keys in this order. So a node whose required keys have arrived is never taken for one that
-        // shares no store, or has no index.
+        // shares no store, or lacks a capability.
         let store = self.shared_store.iter().map(|store| (STORE, store.to_string()));
-        let index = self.has_index.then(|| (INDEX, flag(true).to_owned()));
-        let rows = self.takes_rows.then(|| (ROWS, flag(true).to_owned()));
-        let admin = self.answers_admin.then(|| (ADMIN, flag(true).to_owned()));
-        let bindings = self.has_all_bindings.then(|| (BINDINGS, flag(true).to_owned()));
-        let live_mail = self.has_live_mail.then(|| (LIVE_MAIL, flag(true).to_owned()));
-        let memory = self.reserves_memory.then(|| (RESERVES_MEMORY, flag(true).to_owned()));
-        let refuses = self.refuses_senders.then(|| (REFUSES_SENDERS, flag(true).to_owned()));
-        let ranks = self.follows_vaults.then(|| (VAULT_RANKS, flag(true).to_owned()));
-        let unwritable = self.unwritable.then(|| (UNWRITABLE, flag(true).to_owned()));
-        let optional =
-            store.chain(index).chain(rows).chain(admin).chain(bindings).chain(live_mail).chain(ranks).chain(unwritable);
-        let optional = optional.chain(memory).chain(refuses);
+        let flags = self.capabilities.keys().chain(self.unwritable.then_some(UNWRITABLE));
+        let optional = store.chain(flags.map(|key| (key, flag(true).to_owned())));
         optional.chain(pairs).map(|(key, value)| (key.to_owned(), value)).chain(extras).collect()
     }
 
@@ -204,14 +171,7 @@ impl NodeInfo {
             grpc: grpc.to_owned(),
             region: text(REGION)?.parse().map_err(|_| NodeInfoError::Bad(REGION))?,
             shared_store: pairs.get(STORE).map(|id| id.parse().map_err(|_| NodeInfoError::Bad(STORE))).transpose()?,
-            has_index: is_on(INDEX).unwrap_or(false),
-            takes_rows: is_on(ROWS).unwrap_or(false),
-            answers_admin: is_on(ADMIN).unwrap_or(false),
-            has_all_bindings: is_on(BINDINGS).unwrap_or(false),
-            has_live_mail: is_on(LIVE_MAIL).unwrap_or(false),
-            reserves_memory: is_on(RESERVES_MEMORY).unwrap_or(false),
-            refuses_senders: is_on(REFUSES_SENDERS).unwrap_or(false),
-            follows_vaults: is_on(VAULT_RANKS).unwrap_or(false),
+            capabilities: Capabilities::from_keys(|key| is_on(key).unwrap_or(false)),
             version: text(VERSION)?.to_owned(),
             protocol,
             draining: is_on(DRAINING)? && !is_unwritable,
@@ -311,14 +271,7 @@ mod tests {
             grpc: "relay-1.internal:7443".into(),
             region: "eu-west".parse().unwrap(),
             shared_store: Some("pg-1".parse().unwrap()),
-            has_index: true,
-            takes_rows: true,
-            answers_admin: true,
-            has_all_bindings: true,
-            has_live_mail: true,
-            follows_vaults: true,
-            reserves_memory: true,
-            refuses_senders: true,
+            capabilities: Capabilities::from_keys(|_| true),
             version: "0.1.0".into(),
             protocol: PROTOCOL,
             draining: true,

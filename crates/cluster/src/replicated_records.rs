@@ -1,57 +1,60 @@
 //! Replicated records: small durable records that every node can find, such as pairing claims.
 //!
-//! A record is stored on the two owner nodes of its id and on the node that wrote it. The largest version wins. A
-//! look-up by id asks this node and the owners, and all other nodes if none of them has it; a look-up by tag asks the
+//! A record is stored on the node that wrote it and at its [home](Home), which is usually the two owner nodes of its id.
+//! A look-up by id asks this node and the owners, and all other nodes if none of them has it; a look-up by tag asks the
 //! nodes that the index lists for it. Nodes that share a store count as one, and never ask each other.
+//!
+//! | file | content |
+//! |---|---|
+//! | `kinds` | the kinds of records, and the rules of each |
+//! | `write` | stores a record, and merges two versions of it |
+//! | `lists`, `proof` | the values that those rules look into |
+//! | `removal` | removes records when a user is erased or a name is released |
+//! | `repair` | sends other stores the records that they lack |
+//! | `blocks`, `releases` | the records by which operators ban a client and take a name from its key |
+//! | `filter`, `tags` | what lets a look-up skip stores |
 
 mod blocks;
 mod filter;
-mod moves;
+mod kinds;
+pub mod lists;
+pub mod proof;
 mod releases;
+mod removal;
+mod repair;
 mod tags;
+mod write;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::StreamExt;
 use futures::stream::BoxStream;
-use futures::{StreamExt, TryFutureExt};
-use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::watch;
 
 use super::copy_queues::CopyQueues;
-use super::federation_api::ClusterName;
-use super::proto::row::Row;
+use crate::comparison::Rows;
 use crate::context::Context;
-use crate::handover::LaggingNodes;
-use crate::index::{Index, Topic};
+use crate::index::Index;
 use crate::links::{Answer, Links};
 use crate::pauses::Pauses;
-use crate::proto::{FetchShared, SharedFound, SharedRecord, StoreShared, frame::Body, reply};
+use crate::proto::{FetchShared, SharedFound, SharedRecord, frame::Body, reply};
 use crate::view::{Member, View};
-pub use blocks::{BLOCK, Blocks, MAX_BLOCKS};
+pub use blocks::{Blocks, MAX_BLOCKS};
 use filter::Filter;
-pub use filter::{PUSHES, REFUSED_SENDERS, SUBSCRIPTION};
+pub use filter::PUSHES;
+pub use kinds::{Home, Merge, Reach, Removal, Room, Rules, SharedKind};
 pub use releases::{MAX_RELEASES, Release};
-use waystation_domain::clock::Millis;
-use waystation_domain::ids::{NodeRun, StoreId};
+pub(crate) use removal::owner_of;
+pub use repair::GRACE;
+use repair::Repairs;
+use waystation_domain::ids::NodeRun;
 use waystation_domain::placement::KeyHash;
-use waystation_observe::log_limiter;
 use waystation_platform::time;
-use waystation_store::{Applied, Record, RecordKind, Records, StoreError, Write};
-
-/// The kind of the records that are recovery proofs. Their id is the hash of a key in hexadecimal.
-pub const RECOVERY_PROOF: &str = "recovery";
-
-/// The kind of the records that hold the push tokens of a vault, as a JSON array. Their id is the vault's id.
-pub const PUSH_TOKENS: &str = "push_tokens";
-
-/// A value of at most this many bytes is a tombstone, which only marks a removal.
-const BLANK_BYTES: usize = 2;
-
-/// The kinds of records that are [copied](super::copies) to federated clusters.
-pub(super) const COPIED: [&str; 4] = [BLOCK, SUBSCRIPTION, RECOVERY_PROOF, REFUSED_SENDERS];
+use waystation_store::{Record, RecordKind, Records, StoreError};
+pub(crate) use write::merged;
 
 /// Prefixes of the keys of records, and of their index by tag.
 const PREFIX: &str = RecordKind::Replicated.prefix();
@@ -68,7 +71,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Most records of one tag in one node's reply.
 pub const MAX_TAGGED: usize = 100;
 
-/// Records read between two pauses while they are sent to new owners, or counted, and the length of such a pause.
+/// Records that are read or sent at a time, and the pause between two pages of a count.
 const PAGE: usize = 200;
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -86,17 +89,17 @@ pub struct ReplicatedRecords {
     pauses: Arc<Pauses>,
     index: Index,
     records: Arc<dyn Records>,
-    /// Nodes that did not answer when records were sent to them.
-    lagging: Arc<Mutex<LaggingNodes>>,
+    rows: Arc<Rows>,
+    repairs: Arc<Repairs>,
     filter: Arc<Filter>,
     copy_queues: Arc<CopyQueues>,
     observer: Arc<OnceLock<Observer>>,
 }
 
 impl ReplicatedRecords {
-    /// Keeps this node's copies in `records`.
+    /// Keeps this node's copies in the store of `rows`.
     #[must_use]
-    pub(super) fn new(me: NodeRun, context: Context, records: Arc<dyn Records>) -> Self {
+    pub(super) fn new(me: NodeRun, context: Context, rows: Arc<Rows>) -> Self {
         let Context { view, links, pauses, index, copy_queues, .. } = context;
         Self {
             me,
@@ -104,94 +107,14 @@ impl ReplicatedRecords {
             links,
             pauses,
             index,
-            records,
-            lagging: Arc::default(),
+            records: rows.store.clone(),
+            rows,
+            repairs: Arc::default(),
             blocks: Arc::default(),
             filter: Arc::default(),
             copy_queues,
             observer: Arc::default(),
         }
-    }
-
-    /// Stores a record. When this returns it is durable here, and on the owners that answered.
-    ///
-    /// # Errors
-    /// When this node's store fails.
-    pub async fn store(&self, record: SharedRecord) -> Result<(), StoreError> {
-        self.store_without(&record, &[]).await.map(|_| ())
-    }
-
-    /// Like [`ReplicatedRecords::store`], but ignores the stores in `gone`. Returns false if an owner node did not
-    /// answer and a retry may help. A node that has long been silent is not worth a retry.
-    ///
-    /// # Errors
-    /// When this node's store fails.
-    pub async fn store_without(&self, record: &SharedRecord, gone: &[StoreId]) -> Result<bool, StoreError> {
-        self.store_from(None, record, gone).await
-    }
-
-    /// Like [`ReplicatedRecords::store`], for a record that a federated cluster has sent.
-    pub(super) async fn store_copy(&self, record: &SharedRecord, from: &ClusterName) -> Result<(), StoreError> {
-        match self.store_from(Some(from), record, &[]).await {
-            // A full disk must not hold up the key bindings that follow. The next comparison resends the record.
-            Ok(_) | Err(StoreError::DiskFull) => Ok(()),
-            Err(error) => Err(error),
-        }
-    }
-
-    async fn store_from(
-        &self,
-        from: Option<&ClusterName>,
-        record: &SharedRecord,
-        gone: &[StoreId],
-    ) -> Result<bool, StoreError> {
-        self.check_room(record).await?;
-        self.merge(record).await?;
-        if COPIED.contains(&record.kind.as_str()) {
-            self.copy_queues.add(|| Row::Replicated(record.clone()), from, time::now());
-        }
-        if !record.tag.is_empty() {
-            // This confirms that this node is listed for the tag.
-            self.nodes_with_tag(&record.kind, &record.tag).await;
-        }
-        let view = self.view.borrow().clone();
-        let owners = view.owners_without(hash(&record.kind, &record.id), gone);
-        let body = Body::StoreShared(StoreShared { record: Some(record.clone()) });
-        let mut answers = self.links.ask_each(elsewhere(&view, owners), &body, NODE_TIMEOUT);
-        let mut all = true;
-        while let Some((owner, answer)) = answers.next().await {
-            if let Err(error) = answer {
-                if let Some(left_out) = log_limiter::once_a_minute("replicate record") {
-                    tracing::warn!(
-                        %error, kind = record.kind, left_out,
-                        "cannot replicate a record to an owner node; this node keeps its copy"
-                    );
-                }
-                all &= self.links.is_silent(&owner);
-            }
-        }
-        Ok(all)
-    }
-
-    /// Stores a record without a tag here, and on all live nodes that answer. This is for the rare records that every
-    /// node needs at once.
-    ///
-    /// # Errors
-    /// When this node's store fails.
-    pub async fn store_at_all(&self, record: SharedRecord) -> Result<(), StoreError> {
-        self.merge(&record).await?;
-        let view = self.view.borrow().clone();
-        let body = Body::StoreShared(StoreShared { record: Some(record) });
-        self.links.ask_each(view.other_stores(), &body, NODE_TIMEOUT).count().await;
-        Ok(())
-    }
-
-    /// Passes a record that this node has stored to the stores and observers of all live nodes that answer.
-    pub async fn announce(&self, record: SharedRecord) {
-        self.tell_observer(&record);
-        let view = self.view.borrow().clone();
-        let body = Body::StoreShared(StoreShared { record: Some(record) });
-        self.links.ask_each(view.others(), &body, NODE_TIMEOUT).count().await;
     }
 
     /// Calls `observer` with each record that is announced, or that another node sends. Only the first call has an
@@ -211,7 +134,7 @@ impl ReplicatedRecords {
     ///
     /// # Errors
     /// When this node's store fails.
-    pub async fn fetch(&self, kind: &str, id: &str) -> Result<Option<SharedRecord>, StoreError> {
+    pub async fn fetch(&self, kind: SharedKind, id: &str) -> Result<Option<SharedRecord>, StoreError> {
         Ok(self.look_up(kind, id).await?.0)
     }
 
@@ -219,15 +142,15 @@ impl ReplicatedRecords {
     ///
     /// # Errors
     /// When this node's store fails.
-    pub async fn look_up(&self, kind: &str, id: &str) -> Result<(Option<SharedRecord>, bool), StoreError> {
-        let hash = hash(kind, id);
+    pub async fn look_up(&self, kind: SharedKind, id: &str) -> Result<(Option<SharedRecord>, bool), StoreError> {
+        let hash = hash(kind.name(), id);
         let query = by_id(kind, id);
         let mut retries = 0;
         // A node that has answered may be missing at the next attempt.
         let mut newest = None;
         loop {
             let view = self.view.borrow().clone();
-            let here = self.read(&row(kind, id)).await?;
+            let here = self.read(&row(kind.name(), id)).await?;
             let asked = self.links.ask_each(elsewhere(&view, view.owners(hash)), &query, NODE_TIMEOUT);
             let (mut found, mut all_answered) = collect(asked).await;
             found.extend(here);
@@ -237,7 +160,7 @@ impl ReplicatedRecords {
                 let (theirs, others_answered) = collect(self.links.ask_each(others, &query, NODE_TIMEOUT)).await;
                 (found, all_answered) = (theirs, all_answered && others_answered);
             }
-            newest = found.into_iter().chain(newest).max_by_key(|record| record.version);
+            newest = found.into_iter().chain(newest).reduce(|known, other| merged(&known, &other));
             if !self.must_retry(&mut retries, &view, all_answered).await {
                 return Ok((newest, all_answered));
             }
@@ -249,7 +172,7 @@ impl ReplicatedRecords {
     ///
     /// # Errors
     /// When this node's store fails.
-    pub async fn fetch_from_all(&self, kind: &str, id: &str) -> Result<(Option<SharedRecord>, bool), StoreError> {
+    pub async fn fetch_from_all(&self, kind: SharedKind, id: &str) -> Result<(Option<SharedRecord>, bool), StoreError> {
         let view = self.view.borrow().clone();
         let (found, all_answered) =
             collect(self.links.ask_each(view.other_stores(), &by_id(kind, id), NODE_TIMEOUT)).await;
@@ -264,31 +187,31 @@ impl ReplicatedRecords {
     ///
     /// # Errors
     /// When the store fails.
-    pub async fn fetch_here(&self, kind: &str, id: &str) -> Result<Option<SharedRecord>, StoreError> {
-        self.read(&row(kind, id)).await
+    pub async fn fetch_here(&self, kind: SharedKind, id: &str) -> Result<Option<SharedRecord>, StoreError> {
+        self.read(&row(kind.name(), id)).await
     }
 
     /// Counts the records of that kind on this node, up to `most`.
     ///
     /// # Errors
     /// When the store fails.
-    pub async fn count_here(&self, kind: &str, most: usize) -> Result<usize, StoreError> {
-        Ok(self.records.scan(&row(kind, ""), None, most, time::now()).await?.len())
+    pub async fn count_here(&self, kind: SharedKind, most: usize) -> Result<usize, StoreError> {
+        Ok(self.records.scan(&kind.prefix(), None, most, time::now()).await?.len())
     }
 
     /// The ids of this node's records of that kind that begin with `prefix`, up to `most`.
     ///
     /// # Errors
     /// When the store fails.
-    pub async fn ids_here(&self, kind: &str, prefix: &str, most: usize) -> Result<Vec<String>, StoreError> {
-        let rows = self.records.scan(&row(kind, prefix), None, most, time::now()).await?;
+    pub async fn ids_here(&self, kind: SharedKind, prefix: &str, most: usize) -> Result<Vec<String>, StoreError> {
+        let rows = self.records.scan(&row(kind.name(), prefix), None, most, time::now()).await?;
         Ok(rows.iter().filter_map(|(_, row)| Some(decode(row)?.id)).collect())
     }
 
     /// Whether this node is the first owner of the record of that kind and id.
     #[must_use]
-    pub fn is_first_owner(&self, kind: &str, id: &str) -> bool {
-        self.view.borrow().owners(hash(kind, id)).next().is_some_and(|owner| owner.run == self.me)
+    pub fn is_first_owner(&self, kind: SharedKind, id: &str) -> bool {
+        self.view.borrow().owners(hash(kind.name(), id)).next().is_some_and(|owner| owner.run == self.me)
     }
 
     /// Counts the records of that kind of which this node is the first owner and for which `counts` holds. So no record
@@ -296,10 +219,14 @@ impl ReplicatedRecords {
     ///
     /// # Errors
     /// When this node's store fails.
-    pub async fn count_owned(&self, kind: &str, counts: impl Fn(&SharedRecord) -> bool) -> Result<usize, StoreError> {
+    pub async fn count_owned(
+        &self,
+        kind: SharedKind,
+        counts: impl Fn(&SharedRecord) -> bool,
+    ) -> Result<usize, StoreError> {
         let mut count = 0;
         let mut after = None;
-        while let Some(page) = self.records.next_page(&row(kind, ""), &mut after, PAGE).await? {
+        while let Some(page) = self.records.next_page(&kind.prefix(), &mut after, PAGE).await? {
             let records = page.iter().filter_map(|(_, row)| decode(row));
             count += records.filter(|record| counts(record) && self.is_first_owner(kind, &record.id)).count();
             tokio::time::sleep(PAUSE).await;
@@ -311,9 +238,9 @@ impl ReplicatedRecords {
     ///
     /// # Errors
     /// When the store fails.
-    pub async fn for_each_here(&self, kind: &str, mut visit: impl FnMut(SharedRecord)) -> Result<(), StoreError> {
+    pub async fn for_each_here(&self, kind: SharedKind, mut visit: impl FnMut(SharedRecord)) -> Result<(), StoreError> {
         let mut after = None;
-        while let Some(page) = self.records.next_page(&row(kind, ""), &mut after, usize::MAX).await? {
+        while let Some(page) = self.records.next_page(&kind.prefix(), &mut after, usize::MAX).await? {
             page.iter().filter_map(|(_, row)| decode(row)).for_each(&mut visit);
         }
         Ok(())
@@ -323,9 +250,9 @@ impl ReplicatedRecords {
     ///
     /// # Errors
     /// When this node's store fails.
-    pub async fn fetch_tagged(&self, kind: &str, tag: &str) -> Result<Vec<SharedRecord>, StoreError> {
-        let query = Body::FetchShared(FetchShared { kind: kind.to_owned(), id: String::new(), tag: tag.to_owned() });
-        let mut found = self.tagged_here(kind, tag).await?;
+    pub async fn fetch_tagged(&self, kind: SharedKind, tag: &str) -> Result<Vec<SharedRecord>, StoreError> {
+        let query = Body::FetchShared(FetchShared { kind: kind.into(), id: String::new(), tag: tag.to_owned() });
+        let mut found = self.tagged_here(kind.name(), tag).await?;
         let mut retries = 0;
         loop {
             let nodes = self.nodes_with_tag(kind, tag).await;
@@ -345,7 +272,7 @@ impl ReplicatedRecords {
     ///
     /// # Errors
     /// When the store fails.
-    pub async fn count_tagged_here(&self, kind: &str, tag: &str) -> Result<usize, StoreError> {
+    pub async fn count_tagged_here(&self, kind: SharedKind, tag: &str) -> Result<usize, StoreError> {
         self.count_tagged_up_to(kind, tag, MAX_TAGGED).await
     }
 
@@ -353,8 +280,8 @@ impl ReplicatedRecords {
     ///
     /// # Errors
     /// When the store fails.
-    pub async fn count_tagged_up_to(&self, kind: &str, tag: &str, most: usize) -> Result<usize, StoreError> {
-        let (prefix, mut after, mut count) = (tag_prefix(kind, tag), None, 0);
+    pub async fn count_tagged_up_to(&self, kind: SharedKind, tag: &str, most: usize) -> Result<usize, StoreError> {
+        let (prefix, mut after, mut count) = (tag_prefix(kind.name(), tag), None, 0);
         while count < most
             && let Some(page) = self.records.next_page(&prefix, &mut after, most - count).await?
         {
@@ -367,20 +294,8 @@ impl ReplicatedRecords {
     ///
     /// # Errors
     /// When the store fails.
-    pub async fn is_here(&self, kind: &str, id: &str) -> Result<bool, StoreError> {
-        Ok(self.records.get(&row(kind, id), time::now()).await?.is_some())
-    }
-
-    /// Stores a record that another node sends.
-    pub async fn answer_store(self, offered: StoreShared) -> reply::Body {
-        let Some(record) = offered.record else {
-            return reply::Body::Failed("no record".to_owned());
-        };
-        let stored = self.check_room(&record).and_then(|()| self.merge(&record)).await;
-        match stored.inspect(|()| self.tell_observer(&record)) {
-            Ok(()) => reply::Body::Done(Default::default()),
-            Err(error) => reply::Body::Failed(error.to_string()),
-        }
+    pub async fn is_here(&self, kind: SharedKind, id: &str) -> Result<bool, StoreError> {
+        Ok(self.records.get(&row(kind.name(), id), time::now()).await?.is_some())
     }
 
     /// Replies to another node's look-up with this node's own records.
@@ -393,56 +308,6 @@ impl ReplicatedRecords {
             Ok(records) => reply::Body::Shared(SharedFound { records }),
             Err(error) => reply::Body::Failed(error.to_string()),
         }
-    }
-
-    /// Stores a record on this node only, unless that has the same version or a larger one.
-    ///
-    /// # Errors
-    /// When the store fails.
-    pub async fn merge(&self, record: &SharedRecord) -> Result<(), StoreError> {
-        let key = row(&record.kind, &record.id);
-        let expires = Millis(record.expires_ms);
-        self.filter.note(record);
-        if self.blocks.note(record) {
-            self.copy_queues.add(|| Row::Replicated(record.clone()), None, time::now());
-        }
-        loop {
-            let known = self.records.get(&key, time::now()).await?;
-            if known.as_ref().and_then(decode).is_some_and(|known| known.version >= record.version) {
-                return Ok(());
-            }
-            let mut writes = vec![Write::PutIf {
-                key: key.clone(),
-                expected: known.map(|row| row.value),
-                record: Record::until(record.encode_to_vec(), expires),
-            }];
-            if !record.tag.is_empty() {
-                let tag = [&*tag_prefix(&record.kind, &record.tag), record.id.as_bytes()].concat();
-                writes.push(Write::Put { key: tag.into(), record: Record::until(Bytes::new(), expires) });
-            }
-            // The write was refused because another version was written meanwhile: compare again.
-            if self.records.apply(writes, time::now()).await? == Applied::Done {
-                if !record.tag.is_empty() && !self.is_store_shared() {
-                    self.index.insert_now(Topic::Tags, tags::hash(&tag_prefix(&record.kind, &record.tag)));
-                }
-                return Ok(());
-            }
-        }
-    }
-
-    /// Fails with [`StoreError::DiskFull`] if a client's record would use the disk's reserve. Records that do not grow
-    /// are always allowed, so that clients can still renew and remove them.
-    ///
-    /// # Errors
-    /// Also when the store fails.
-    pub async fn check_room(&self, record: &SharedRecord) -> Result<(), StoreError> {
-        let bytes = record.value.len();
-        let is_essential = !COPIED.contains(&record.kind.as_str());
-        if bytes <= BLANK_BYTES || record.kind == BLOCK || self.records.admits(bytes, is_essential) {
-            return Ok(());
-        }
-        let known = self.fetch_here(&record.kind, &record.id).await?;
-        if known.is_some_and(|known| known.value.len() >= bytes) { Ok(()) } else { Err(StoreError::DiskFull) }
     }
 
     async fn read(&self, key: &[u8]) -> Result<Option<SharedRecord>, StoreError> {
@@ -490,20 +355,14 @@ async fn collect(mut answers: BoxStream<'static, Answer>) -> (Vec<SharedRecord>,
     (records, complete)
 }
 
-fn by_id(kind: &str, id: &str) -> Body {
-    Body::FetchShared(FetchShared { kind: kind.to_owned(), id: id.to_owned(), tag: String::new() })
+fn by_id(kind: SharedKind, id: &str) -> Body {
+    Body::FetchShared(FetchShared { kind: kind.into(), id: id.to_owned(), tag: String::new() })
 }
 
 /// The hash that decides which nodes own the record of that kind and id.
 #[must_use]
 pub fn hash(kind: &str, id: &str) -> KeyHash {
     KeyHash::of(&[b"shared", kind.as_bytes(), id.as_bytes()])
-}
-
-/// The prefix of the keys of all records of a kind.
-#[must_use]
-pub fn prefix_of_kind(kind: &str) -> Bytes {
-    row(kind, "")
 }
 
 fn row(kind: &str, id: &str) -> Bytes {

@@ -39,6 +39,11 @@ impl<R: Clone + Eq + Hash + Unpin> Resync<R> {
         self.changed.notify_one();
     }
 
+    /// Withdraws the requests for a remote, because its current resync has only just begun and so serves them too.
+    pub fn cancel(&self, to: &R) {
+        self.requested.lock().remove(to);
+    }
+
     /// Carries out the resyncs, one at a time for each remote: calls `send` until it returns true. The pauses in
     /// between grow from the first of `retry` to the second.
     pub async fn run<F: Future<Output = bool>>(&self, retry: (Duration, Duration), send: impl Fn(R) -> F) {

@@ -52,7 +52,7 @@ impl Cluster {
         }
         tokio::select! {
             biased;
-            last_answer = self.own_store.stalled() => Err(Stalled { last_answer }),
+            last_answer = self.rows.store.stalled() => Err(Stalled { last_answer }),
             done = read => Ok(done),
         }
     }

@@ -18,7 +18,7 @@ use super::claims::bindings::{Binding, Bindings};
 use super::index::Topic;
 use super::links::{LinkRefused, QUEUE_BYTES};
 use super::proto::{IndexUpdate, SharedRecord, Withdraw, frame::Body};
-use super::replicated_records::hash;
+use super::replicated_records::SharedKind;
 use super::testing::nodes::*;
 use super::view::Member;
 use super::*;
@@ -39,31 +39,16 @@ async fn settles(node: &Node) {
     until("the node has caught up", || node.cluster.index.is_settled(Topic::Bindings, &node.member.run)).await;
 }
 
-/// Waits for the scan of a node's first handover, and then resets the count of scans.
-async fn after_first_handover(scans: &AtomicUsize) {
-    until("the first handover is over", || scans.load(Ordering::Relaxed) >= 1).await;
-    scans.store(0, Ordering::Relaxed);
-}
-
-/// A store in memory, and the number of its scans for handovers.
-fn counted() -> (Arc<dyn Records>, Arc<AtomicUsize>) {
-    let scans = Arc::new(AtomicUsize::new(0));
-    let count = scans.clone();
-    let before_scan = move |prefix: &[u8]| -> Outcome {
-        count.fetch_add(usize::from(prefix == b"shared/"), Ordering::Relaxed);
-        ready(Ok(())).boxed()
-    };
-    (Arc::new((memory(), before_scan)), scans)
-}
+const KIND: SharedKind = SharedKind::Subscription;
 
 fn record(id: &str) -> SharedRecord {
-    SharedRecord { kind: "kind".into(), id: id.into(), expires_ms: u64::MAX, ..SharedRecord::default() }
+    SharedRecord { kind: KIND.into(), id: id.into(), expires_ms: u64::MAX, ..SharedRecord::default() }
 }
 
 /// Waits until `node` has this record.
 async fn receives(node: &Node, id: &str) {
     let received = async {
-        while !node.cluster.records.is_here("kind", id).await.unwrap() {
+        while !node.cluster.records.is_here(KIND, id).await.unwrap() {
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     };
@@ -99,9 +84,9 @@ impl FrameHandler for Joining {
 }
 
 #[tokio::test]
-async fn a_node_that_joins_just_before_a_handover_gets_its_link_at_once() {
+async fn a_node_that_joins_during_a_comparison_gets_its_link_at_once() {
     let (b, c) = (Node::start("b", Arc::new(memory()), &[]).await, Node::start("c", Arc::new(memory()), &[]).await);
-    // The handover does not end.
+    // The comparisons do not end.
     let stuck = (memory(), |_: &[u8]| -> Outcome { pending().boxed() });
     let a = Node::start("a", Arc::new(stuck), &[&b]).await;
     until("a link to the first node", || a.has_link_to(&b)).await;
@@ -212,7 +197,7 @@ async fn records_reach_their_new_owner_after_the_store_has_failed() {
     let bindings = Bindings::new(theirs);
     let arrived = async {
         while bindings.get(&vault).await.unwrap().as_ref() != Some(&binding)
-            || !b.cluster.records.is_here("kind", "id").await.unwrap()
+            || !b.cluster.records.is_here(KIND, "id").await.unwrap()
         {
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
@@ -221,18 +206,13 @@ async fn records_reach_their_new_owner_after_the_store_has_failed() {
 }
 
 #[tokio::test]
-async fn records_reach_a_new_owner_whose_link_comes_up_after_they_were_sent() {
-    let (records, scans) = counted();
-    let (b, c) = (Node::start("b", Arc::new(memory()), &[]).await, Node::start("c", Arc::new(memory()), &[]).await);
-    let a = Node::start("a", records, &[&c]).await;
-    until("a link, after which changes of the view are seen", || a.has_link_to(&c)).await;
-    after_first_handover(&scans).await;
+async fn records_reach_a_new_owner_whose_link_comes_up_late() {
+    let b = Node::start("b", Arc::new(memory()), &[]).await;
+    let a = Node::start("a", Arc::new(memory()), &[]).await;
     a.cluster.records.store(record("id")).await.unwrap();
-    b.views.send_replace(b.view(&[&a]));
     a.partition.block(b.member.gossip);
-    a.views.send_replace(a.view(&[&b]));
-    // One scan finds the record, and one follows after it was sent.
-    until("the handover is over", || scans.load(Ordering::Relaxed) >= 2).await;
+    show_each_other(&[&a, &b]);
+    until("the link has failed", || a.cluster.links.is_silent(&b.member.run)).await;
     a.partition.unblock(b.member.gossip);
     receives(&b, "id").await;
 }
@@ -249,30 +229,16 @@ async fn three(first: Arc<dyn Records>, second: Arc<dyn Records>) -> [Node; 3] {
 }
 
 #[tokio::test]
-async fn a_node_that_is_an_owner_again_after_a_handover_gets_the_records_made_meanwhile() {
-    let (scans, (open, opened)) = (Arc::new(AtomicUsize::new(0)), watch::channel(true));
-    let count = scans.clone();
-    let before_scan = move |prefix: &[u8]| -> Outcome {
-        count.fetch_add(usize::from(prefix == b"shared/"), Ordering::Relaxed);
-        let mut opened = opened.clone();
-        async move { opened.wait_for(|is_open| *is_open).await.map(drop).map_err(|_| StoreError::Stopped) }.boxed()
+async fn a_node_that_returns_gets_the_records_that_were_made_meanwhile() {
+    let [a, b, c] = three(Arc::new(memory()), Arc::new(memory())).await;
+    let is_owner = |id: &String| {
+        let owners = a.view(&[&b, &c]);
+        owners.owners(replicated_records::hash(KIND.name(), id)).any(|owner| owner.run == b.member.run)
     };
-    let records = Arc::new((memory(), before_scan));
-    let [a, b, c] = three(records, Arc::new(memory())).await;
-    after_first_handover(&scans).await;
-    open.send_replace(false);
-    let d = Node::start("d", Arc::new(memory()), &[]).await;
-    let (few, many) = (a.view(&[&b, &c]), a.view(&[&b, &c, &d]));
-    let owns = |view: &View, id: &str| view.owners(hash("kind", id)).any(|owner| owner.run == b.member.run);
-    let id = (0..1000).map(|n| n.to_string()).find(|id| owns(&few, id) && !owns(&many, id)).unwrap();
-
-    a.views.send_replace(a.view(&[&b]));
-    until("a handover begins", || scans.load(Ordering::Relaxed) == 1).await;
-    a.views.send_replace(many);
-    until("the fourth node is seen", || a.has_link_to(&d)).await;
+    let id = (0..1000).map(|n| n.to_string()).find(is_owner).unwrap();
+    a.views.send_replace(a.view(&[&c]));
+    until("the node has gone", || !a.has_link_to(&b)).await;
     a.cluster.records.merge(&record(&id)).await.unwrap();
-    a.views.send_replace(few);
-    until("the fourth node has gone", || !a.has_link_to(&d)).await;
-    open.send_replace(true);
+    a.views.send_replace(a.view(&[&b, &c]));
     receives(&b, &id).await;
 }

@@ -62,12 +62,6 @@ pub struct Superseded {
 }
 
 impl View {
-    /// A view in which nobody owns anything: compared with it, every node is a new owner.
-    #[must_use]
-    pub fn empty(me: NodeRun) -> Self {
-        Self { me, members: BTreeMap::new() }
-    }
-
     /// Builds the view from the live members: one run for each node id, without nodes that have left. `mine` is always
     /// in the view.
     ///
@@ -108,7 +102,8 @@ impl View {
         placement::owners(key, fit.map(|m| (m, m.hash)))
     }
 
-    fn fit_to_own(&self) -> impl Iterator<Item = &Member> {
+    /// The nodes that own keys.
+    pub(crate) fn fit_to_own(&self) -> impl Iterator<Item = &Member> {
         let all_decline = self.members.values().all(|m| m.info.declines_ownership());
         self.members.values().filter(move |m| all_decline || !m.info.declines_ownership())
     }
@@ -131,7 +126,7 @@ impl View {
         self.owners(key).filter(move |owner| is_behind(&owner.run) || !has_owned(&owner.run))
     }
 
-    /// This node. Only an [empty](View::empty) view lacks it.
+    /// This node, which every assembled view has.
     #[must_use]
     pub fn mine(&self) -> Option<&Member> {
         self.members.get(&self.me.node)

@@ -97,7 +97,6 @@ pub use clusters::AddClusterError;
 pub use proto::Capacity;
 pub use report::Agreement;
 pub use status::ClusterStatus;
-pub use trust_on_first_use::is_trust_record;
 
 use auth::{Rejected, Side};
 use cluster::FederatedCluster;

@@ -11,16 +11,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use waystation_cluster::proto::SharedRecord;
-use waystation_cluster::replicated_records::ReplicatedRecords;
+use waystation_cluster::replicated_records::{ReplicatedRecords, SharedKind};
 use waystation_domain::clock::Millis;
 use waystation_domain::ids::NodeId;
 use waystation_platform::time;
 use waystation_security::relay_certificate::KeyDigest;
 use waystation_store::{RecordKind, Records, StoreError};
-
-/// Kinds of shared records: the key of a relay, and the relay of a key.
-const KEY_OF: &str = "relay-key";
-const RELAY_OF: &str = "key-relay";
 
 /// Record prefix of keys that only this node knew, from before they were shared with all nodes.
 const LOCAL_PREFIX: &[u8] = RecordKind::RelayKey.prefix().as_bytes();
@@ -64,14 +60,14 @@ impl FirstKeys {
         if self.is_known(relay, key).await? {
             return Ok(());
         }
-        if self.shared.count_here(RELAY_OF, MAX_KEYS).await.map_err(store_error)? >= MAX_KEYS {
+        if self.shared.count_here(SharedKind::KeyRelay, MAX_KEYS).await.map_err(store_error)? >= MAX_KEYS {
             return Err(Rejected::new("too_many_keys", "the keys of too many relays are remembered"));
         }
         // The relay of the key is stored first: if a key is used for two relays at two nodes at once, it then takes
         // neither relay from its owner.
         for (kind, id, value) in [
-            (RELAY_OF, key.to_string(), Bytes::copy_from_slice(relay.as_str().as_bytes())),
-            (KEY_OF, relay.to_string(), Bytes::copy_from_slice(&key.0)),
+            (SharedKind::KeyRelay, key.to_string(), Bytes::copy_from_slice(relay.as_str().as_bytes())),
+            (SharedKind::RelayKey, relay.to_string(), Bytes::copy_from_slice(&key.0)),
         ] {
             self.shared.store(record(kind, id, value, time::now())).await.map_err(store_error)?;
             // Another node may have stored a different key meanwhile.
@@ -83,13 +79,14 @@ impl FirstKeys {
 
     /// Whether this node knows that the relay has this key, without asking others: for calls beside a link.
     pub async fn is_trusted(&self, relay: &NodeId, key: KeyDigest) -> Result<bool, Rejected> {
-        let known = self.shared.fetch_here(KEY_OF, relay.as_str()).await.map_err(store_error)?;
+        let known = self.shared.fetch_here(SharedKind::RelayKey, relay.as_str()).await.map_err(store_error)?;
         Ok(known.is_some_and(|known| known.value == key.0.as_slice()))
     }
 
     /// Returns the relay that has this key, as far as any node knows.
     pub async fn relay_of(&self, key: KeyDigest) -> Result<Option<String>, Rejected> {
-        let (known, _) = self.shared.fetch_from_all(RELAY_OF, &key.to_string()).await.map_err(store_error)?;
+        let (known, _) =
+            self.shared.fetch_from_all(SharedKind::KeyRelay, &key.to_string()).await.map_err(store_error)?;
         Ok(known.and_then(|known| String::from_utf8(known.value.into()).ok()))
     }
 
@@ -97,7 +94,7 @@ impl FirstKeys {
     async fn share_local_key(&self, relay: &NodeId) -> Result<(), StoreError> {
         let key = Bytes::from([LOCAL_PREFIX, relay.as_str().as_bytes()].concat());
         if let Some(local) = self.records.get(&key, time::now()).await? {
-            self.shared.store(record(KEY_OF, relay.to_string(), local.value, Millis(0))).await?;
+            self.shared.store(record(SharedKind::RelayKey, relay.to_string(), local.value, Millis(0))).await?;
             self.records.delete(key, time::now()).await?;
         }
         Ok(())
@@ -107,8 +104,8 @@ impl FirstKeys {
     async fn is_known(&self, relay: &NodeId, key: KeyDigest) -> Result<bool, Rejected> {
         let id = key.to_string();
         let asked = tokio::try_join!(
-            self.shared.fetch_from_all(KEY_OF, relay.as_str()),
-            self.shared.fetch_from_all(RELAY_OF, &id)
+            self.shared.fetch_from_all(SharedKind::RelayKey, relay.as_str()),
+            self.shared.fetch_from_all(SharedKind::KeyRelay, &id)
         );
         let ((its_key, all_answered), (its_relay, _)) = asked.map_err(store_error)?;
         match (&its_key, &its_relay) {
@@ -136,17 +133,11 @@ impl FirstKeys {
     }
 }
 
-/// Whether replicated records of this kind say which relays are trusted.
-#[must_use]
-pub fn is_trust_record(kind: &str) -> bool {
-    [KEY_OF, RELAY_OF].contains(&kind)
-}
-
 /// Encodes the time so that the older record wins: of two versions the larger one does.
-fn record(kind: &str, id: String, value: Bytes, first_seen: Millis) -> SharedRecord {
+fn record(kind: SharedKind, id: String, value: Bytes, first_seen: Millis) -> SharedRecord {
     let tie = u64::from(rand::random::<u16>());
     let version = u64::MAX - (first_seen.0 << 16 | tie);
-    SharedRecord { kind: kind.to_owned(), id, tag: String::new(), value, version, expires_ms: NEVER_MS }
+    SharedRecord { kind: kind.into(), id, tag: String::new(), value, version, expires_ms: NEVER_MS }
 }
 
 fn store_error(error: StoreError) -> Rejected {

@@ -24,7 +24,6 @@
 //! | `author` | lets a store ignore the deletions of a client that had no right to the mailbox |
 //! | `session/` | state of one connection: access, requests in progress, delivery cursors |
 //! | `context` | settings, clock, metrics, tasks and cluster, which all parts share |
-//! | `proof` | the stored form of a recovery proof |
 //! | `span` | trace spans of blobs |
 //! | `refusal` | the reasons for which clients are refused |
 
@@ -39,7 +38,6 @@ mod local_store;
 mod nodes;
 mod offload;
 mod parts;
-mod proof;
 mod purges;
 mod push;
 mod refusal;
@@ -53,7 +51,7 @@ mod span;
 use waystation_cluster::federation_api::ClusterName;
 
 pub use connection::{MailboxProtocol, Post};
-pub use local_store::{LargestMailboxes, MAX_LARGEST};
+pub use local_store::{BlobHeader, LargestMailboxes, MAX_LARGEST, Receipt};
 pub use offload::{Goal, Progress as OffloadProgress};
 pub use purges::{Erased, PurgeError};
 pub use senders::{AddressInfo, SenderInfo};
@@ -67,6 +65,6 @@ pub const MAX_NAME_BYTES: usize = 256;
 /// size are refused one by one.
 pub const OVERSIZE_FACTOR: usize = 8;
 
-/// Maximum number of purges that are recorded for one mailbox, each by a different [author]. Four cover a purge without
-/// an author, one by a client without a proof, and those of two keys that claim the same routing token.
-const MAX_PURGE_AUTHORS: usize = 4;
+/// Maximum number of purges that are recorded for one mailbox. Five cover an erasure, a later purge without an [author],
+/// one by a client without a proof, and those of two keys that claim the same routing token.
+const MAX_PURGE_AUTHORS: usize = 5;

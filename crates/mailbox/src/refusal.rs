@@ -107,6 +107,8 @@ refusals! {
         /// The URL of a subscription is not `https`, or has a private address.
         PushEndpoint = "push_endpoint", "RELAY_WEB_PUSH_ALLOWED_NETWORKS";
         PushKeys = "push_keys";
+        /// So many pushes are waiting for this sender's earlier blobs that further ones would be dropped.
+        PushBacklog = "push_backlog";
         /// The node has not learnt the cluster's VAPID key yet.
         PushKeyUnknown = "push_key_unknown";
         /// The blob, the attachment or the refused sender that a request names does not exist.
@@ -165,7 +167,7 @@ impl From<BlobRefusal> for Reason {
             Why::PushEndpoint => Self::EndpointRefused,
             Why::PushKeyUnknown | Why::NoAnswer => Self::Unavailable,
             Why::NotFound => Self::NotFound,
-            Why::Overloaded => Self::RateLimited,
+            Why::Overloaded | Why::PushBacklog => Self::RateLimited,
             Why::TooManyRefused => Self::TooManyRefused,
             Why::Size | Why::RevocationSize | Why::ProofSize | Why::Recipients | Why::AttachmentSize => Self::TooLarge,
             Why::AttachmentsOff => Self::Unsupported,

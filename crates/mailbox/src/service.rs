@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use super::access::AccessControl;
 use super::connection::{Connections, MailboxProtocol, Post};
 use super::context::Context;
-use super::local_store::{FIRST_SWEEP, LISTING, LargestMailboxes, LargestScan, SWEEP};
+use super::local_store::{BELONGINGS, FIRST_SWEEP, LISTING, LargestMailboxes, LargestScan, SWEEP};
 use super::offload::{Goal, Offload, Progress};
 use super::parts::Parts;
 use super::purges::{self, PurgeError};
@@ -108,6 +108,8 @@ impl MailboxService {
             server.start();
             let store = parts.store.clone();
             context.run(LISTING, async move { store.keep_listed().await });
+            let store = parts.store.clone();
+            context.run(BELONGINGS, async move { store.keep_belongings_listed().await });
             let of = parts.clone();
             let recovery = connections.clone();
             let last_stored = parts.store.blobs.last_time().await.ok();
@@ -123,7 +125,7 @@ impl MailboxService {
                         pause = interval;
                     }
                 };
-                tokio::join!(of.store.keep_swept(last_stored), upkeep);
+                tokio::join!(of.store.keep_swept(last_stored), of.acks.sweep_retries(), upkeep);
             });
             context.run("sender census", parts.senders.clone().run());
             offload.start();
@@ -134,7 +136,7 @@ impl MailboxService {
             let (purges, nodes) = (parts.purges.clone(), parts.nodes.clone());
             context.run("mailbox clock", async move { tokio::join!(purges.watch_clock(), nodes.watch_clocks()).0 });
             let purges = parts.purges.clone();
-            context.cluster.claims.on_rebound(Arc::new(move |principal, _| purges.owner_changed(principal)));
+            context.cluster.claims.on_rebound(Arc::new(move |principal, key| purges.owner_changed(principal, key)));
             let access = access.clone();
             context.cluster.claims.on_rebound(Arc::new(move |principal, key| access.owner_changed(principal, key)));
         })

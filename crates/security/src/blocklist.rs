@@ -11,6 +11,7 @@ use ipnet::IpNet;
 use parking_lot::RwLock;
 
 use super::limiter::DigestKey;
+use waystation_crypto::identity::ClientId;
 
 /// The close code and reason for a blocked WebSocket. The code mirrors HTTP's 403.
 pub const BLOCKED: (u16, &str) = (4403, "blocked");
@@ -51,6 +52,8 @@ pub struct Blocklist {
 #[derive(Debug, Default)]
 struct Table {
     ends: HashMap<Target, SystemTime>,
+    /// The blocked peer id of each key that was blocked under that spelling.
+    peer_ids: HashMap<DigestKey, Target>,
     /// The prefix lengths of all networks that were ever blocked. An address is looked up once for each length.
     prefixes: BTreeSet<u8>,
 }
@@ -64,10 +67,18 @@ impl Blocklist {
         }
         if end > SystemTime::now() {
             table.ends.insert(target, end);
-        } else {
-            table.ends.remove(&target);
+        } else if table.ends.remove(&target).is_some() {
+            table.peer_ids.retain(|_, peer_id| *peer_id != target);
         }
         self.has_any.store(!table.ends.is_empty(), Ordering::Relaxed);
+    }
+
+    /// Makes the block of a peer id apply to the key in it too, until that block ends.
+    pub fn extend_to_key(&self, peer_id: Target, key: &[u8]) {
+        let mut table = self.table.write();
+        if table.has(peer_id) {
+            table.peer_ids.insert(DigestKey::of_key(key), peer_id);
+        }
     }
 
     /// Whether nothing is blocked.
@@ -79,7 +90,11 @@ impl Blocklist {
     /// Whether the key or subject with this digest is blocked.
     #[must_use]
     pub fn has(&self, digest: DigestKey) -> bool {
-        !self.is_empty() && self.table.read().has(Target::Digest(digest))
+        if self.is_empty() {
+            return false;
+        }
+        let table = self.table.read();
+        table.has(Target::Digest(digest)) || table.peer_ids.get(&digest).is_some_and(|peer_id| table.has(*peer_id))
     }
 
     /// Whether a public key is blocked.
@@ -105,7 +120,8 @@ impl Blocklist {
     pub fn has_user(&self, name: &str) -> bool {
         !self.is_empty()
             && (self.has(DigestKey::of_subject(name))
-                || DigestKey::from_hex(name).is_some_and(|digest| self.has(digest)))
+                || DigestKey::from_hex(name).is_some_and(|digest| self.has(digest))
+                || ClientId::from_peer_id(name).is_some_and(|key| self.has_key(&key.0)))
     }
 }
 

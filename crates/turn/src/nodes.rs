@@ -9,6 +9,7 @@ use foldhash::fast::RandomState;
 use rand::seq::IteratorRandom;
 use tokio::sync::Notify;
 
+use waystation_cluster::capabilities::Capability;
 use waystation_cluster::membership::Membership;
 use waystation_cluster::view::View;
 use waystation_domain::ids::{Generation, NodeId, NodeRun};
@@ -135,7 +136,7 @@ impl Nodes {
             }
             if let Some(info) = server {
                 nodes.turn_nodes.push(member.run.clone());
-                nodes.indexed.extend(member.info.has_index.then(|| member.run.clone()));
+                nodes.indexed.extend(member.info.has(Capability::Index).then(|| member.run.clone()));
                 nodes.open_servers.extend((!member.info.draining).then_some(info));
             }
             if let (Some(link_info), Some(link)) = (link_info, link) {

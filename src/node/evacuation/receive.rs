@@ -13,7 +13,7 @@ use waystation_cluster::claims::bindings;
 use waystation_cluster::links::RowHandler;
 use waystation_cluster::proto::row::Row;
 use waystation_cluster::proto::{Done, MoveRows, StoredRecord, reply};
-use waystation_cluster::replicated_records::BLOCK;
+use waystation_cluster::replicated_records::SharedKind;
 use waystation_domain::clock::{Epoch, Millis};
 use waystation_platform::time;
 use waystation_store::{Record, StoreError};
@@ -63,7 +63,7 @@ impl Evacuation {
         match &mut row {
             // A new date would undo the release of a name, and an old version would lose the lifting of a block.
             Row::Binding(bound) if bindings::bound_from(bound.clone()).is_some_and(is_void) => return None,
-            Row::Replicated(record) if record.kind == BLOCK => blocks.check(record).ok()?,
+            Row::Replicated(record) if record.kind == SharedKind::Block => blocks.check(record).ok()?,
             // The older binding wins.
             Row::Binding(bound) => bound.bound_at = self.cluster.claims.next_epoch(Epoch::default()).0,
             // The larger version wins. The shift keeps the order of the other cluster's own versions.
@@ -86,7 +86,7 @@ impl Evacuation {
             match row {
                 Row::Entry(entry) => entries.push(entry),
                 Row::Replicated(record) => {
-                    stored.push(async move { self.cluster.records.merge(&record).await }.boxed())
+                    stored.push(async move { self.cluster.records.merge(&record).await.map(drop) }.boxed())
                 }
                 Row::Binding(bound) => {
                     let (name, binding) = bindings::bound_from(bound).ok_or(UNKNOWN)?;

@@ -6,12 +6,11 @@ use prost::Message;
 use super::Evacuation;
 use super::kinds::Kind;
 use waystation_cluster::claims::bindings;
-use waystation_cluster::copies::is_progress_record;
+use waystation_cluster::convert;
 use waystation_cluster::proto::row::Row;
 use waystation_cluster::proto::{MailEntry, MailPurge, SharedRecord, StoreShared, StoredRecord, frame::Body};
-use waystation_cluster::{convert, replicated_records};
+use waystation_cluster::replicated_records::{self, Reach, Rules};
 use waystation_domain::placement::KeyHash;
-use waystation_federation::is_trust_record;
 use waystation_platform::time;
 use waystation_store::{MAX_KEY_BYTES, Record, RecordKind, StoreError};
 
@@ -109,10 +108,7 @@ pub fn hash(row: &Row) -> KeyHash {
 pub fn crossing(row: Row) -> Option<Row> {
     match row {
         _ if kind_of(&row).rule().is_none_or(|rule| !rule.crosses) => None,
-        // Each cluster decides for itself which relays it trusts, and knows what it has exchanged with them.
-        Row::Replicated(record) if is_trust_record(&record.kind) || is_progress_record(&record.kind) => None,
-        // Private keys stay in their cluster, even sealed ones.
-        Row::Replicated(record) if record.kind == waystation_acme::RECORD_KIND => None,
+        Row::Replicated(record) if Rules::of(&record.kind).reach == Reach::Cluster => None,
         // Only this cluster knows the name of the destination, which has the blob and delivers it by itself.
         Row::Entry(entry) if !entry.there.is_empty() => entry.ack_pending.then(|| {
             Row::Entry(MailEntry { there: Bytes::new(), destination: Bytes::new(), ack_pending: false, ..entry })
@@ -150,7 +146,7 @@ mod tests {
     fn trusted_keys_and_rows_about_one_cluster_do_not_cross_to_another() {
         let replicated = |kind: &str| Row::Replicated(SharedRecord { kind: kind.into(), ..SharedRecord::default() });
         let staying = ["relay/eu-1", "seen/node", "lease/sweep", "directory/peer"].map(record);
-        for row in staying.into_iter().chain(["relay-key", "key-relay"].map(replicated)) {
+        for row in staying.into_iter().chain(["relay-key", "key-relay", "peer_pass"].map(replicated)) {
             assert_eq!(crossing(row), None);
         }
         assert_eq!(crossing(replicated("acme")), None);

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::kinds::{Kind, Placement};
 use super::{Evacuation, rows};
+use waystation_cluster::capabilities::Capability;
 use waystation_cluster::federation_api::ClusterName;
 use waystation_cluster::links::{AskError, LinkRefused};
 use waystation_cluster::proto::row::Row;
@@ -65,7 +66,7 @@ impl Evacuation {
         let serves = |node: &&Member| !node.info.draining && (serves_here || node.run != view.me);
         let target = |node: &Member| Target {
             address: Address::Node(node.run.clone(), node.hash),
-            is_older: !node.info.takes_rows,
+            is_older: !node.info.has(Capability::TakesRows),
             shares_store: view.shares_store(node),
         };
         view.members.values().filter(serves).map(target).collect()

@@ -7,7 +7,8 @@ use futures::{AsyncWriteExt, StreamExt};
 use libp2p::identity::Keypair;
 use libp2p::{PeerId, StreamProtocol};
 use serde_json::json;
-use waystation::cluster::proto::{SharedRecord, StoreShared};
+use waystation::cluster::proto::SharedRecord;
+use waystation::cluster::replicated_records::SharedKind;
 use waystation::platform::time::now;
 use waystation::security::limiter::DigestKey;
 
@@ -41,7 +42,7 @@ pub async fn admitted(node: &TestNode, subject: &str) -> TestPeer {
 }
 
 async fn pass_of(node: &TestNode, peer: PeerId) -> SharedRecord {
-    node.node().cluster.records.fetch_here("peer_pass", &peer.to_string()).await.unwrap().unwrap()
+    node.node().cluster.records.fetch_here(SharedKind::PeerPass, &peer.to_string()).await.unwrap().unwrap()
 }
 
 /// The next version of a pass, which is about to expire. Tokens go by the wall clock, which a test cannot advance.
@@ -132,7 +133,7 @@ async fn a_mailbox_stream_follows_a_renewal_that_its_node_has_missed_and_ends_wi
     let pass = pass_of(&nodes[0], peer.id).await;
     let renewed = SharedRecord { version: pass.version + 2, ..pass.clone() };
     here.merge(&renewed).await.unwrap();
-    there.answer_store(StoreShared { record: Some(expiring(pass)) }).await;
+    there.merge(&expiring(pass)).await.unwrap();
     until_async("the renewal is fetched", async || pass_of(&nodes[1], peer.id).await == renewed).await;
     client.store("m", &id('b'), b"x").await;
 

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use waystation::cluster::proto::SharedRecord;
+use waystation::cluster::replicated_records::SharedKind;
 use waystation::observe::problems::Kind;
 
 use super::keys::{ANY_BLOBS, ANY_RATE, AUDIENCE, jwk_set, signed_by, token_of};
@@ -78,7 +79,7 @@ async fn saved(node: &TestNode, before: u64) -> u64 {
             assert!(!String::from_utf8_lossy(&record.value).contains("\"keys\""), "the set is sealed");
             version = record.version;
         };
-        node.node().cluster.records.for_each_here("jwk-set", read).await.unwrap();
+        node.node().cluster.records.for_each_here(SharedKind::JwkSet, read).await.unwrap();
         version != before
     })
     .await;

@@ -6,6 +6,7 @@ mod drain; // nodes that leave service
 mod evacuation; // a node with every kind of record leaves for good, also after a kill
 mod growth; // frames that do not grow with the number of nodes
 mod handover; // vaults that move, or whose nodes die
+mod history; // stores with many users
 mod names_in_partitions; // owners of names while nodes are cut off or down
 mod partitions; // nodes that are cut off or stall
 mod polling; // vaults whose polls reach different nodes

@@ -141,7 +141,7 @@ async fn a_restarted_region_has_all_it_missed_before_it_is_ready_although_nobody
     let down = Site::new("ap").await;
     let us = us_site.start(&[&eu_site, &down], &[PATIENT]).await;
     assert_eq!(us.count_blobs(), 1);
-    let known = us.node().cluster.claims.names_here(|_, key| key == binding.key).await.unwrap();
+    let known = us.node().cluster.claims.names_of(&binding.key).await.unwrap();
     assert_eq!(known.len(), names.len());
 }
 

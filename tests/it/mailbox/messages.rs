@@ -4,6 +4,7 @@
 
 use serde_json::json;
 use waystation::cluster::proto::SharedRecord;
+use waystation::cluster::replicated_records::SharedKind;
 
 use crate::support::backends::{apply, on_both_backends};
 use crate::support::cluster::{heal, split};
@@ -251,7 +252,7 @@ async fn expired_proofs_are_not_counted() {
     }
     // As if 90 days had passed for one of them.
     let shared = &node.node().cluster.records;
-    let proof = shared.fetch_here("recovery", &"ab".repeat(32)).await.unwrap().unwrap();
+    let proof = shared.fetch_here(SharedKind::RecoveryProof, &"ab".repeat(32)).await.unwrap().unwrap();
     shared.store(SharedRecord { version: proof.version + 1, expires_ms: 1, ..proof }).await.unwrap();
     let stored = &node.node().metrics.mailbox.recovery_proofs;
     until("one proof is counted", || stored.get() == 1).await;

@@ -4,21 +4,23 @@
 //! If a node claims to be 20 seconds behind, its blobs count as stored 20 seconds later than they really were.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use futures::FutureExt;
 use prost::Message;
 use serde_json::json;
 use waystation::cluster::proto::{MailPurge, frame::Body};
+use waystation::cluster::purges::PURGES;
 use waystation::cluster::remote::Remote;
 use waystation::domain::clock::Millis;
 use waystation::domain::mailbox::MailboxKey;
 use waystation::platform::time::now;
 
+use crate::support::application::{Application, handshake};
 use crate::support::cluster::{heal, split};
 use crate::support::fake_federation::FakeFederation;
 use crate::support::federation::two_clusters;
-use crate::support::intercept::{Verdict, mailbox_frames, pages, tell_time};
+use crate::support::intercept::{Verdict, frames, mailbox_frames, pages, tell_time};
 use crate::support::mailbox::device_message;
 use crate::support::offload::blobs;
 use crate::support::{TIMEOUT, TestMailbox, TestNode, id, until};
@@ -146,8 +148,8 @@ async fn behind_with_a_later_blob(is_older: bool) -> Vec<TestNode> {
     store(&nodes[1], "later").await;
     purge(&nodes[0]).await;
     heal(&nodes).await;
-    // A node reads from another node only after that node has confirmed its purges, so this delivery shows that the
-    // purge has arrived.
+    // A node fetches the purges of a mailbox before it delivers, so this delivery shows that the purge has arrived.
+    TestMailbox::quiet(nodes[1].public, &id('b')).await.expect_blob(b"later").await;
     TestMailbox::quiet(nodes[0].public, &id('b')).await.expect_blob(b"later").await;
     nodes
 }
@@ -163,6 +165,7 @@ async fn a_purge_spares_the_later_blobs_of_a_node_whose_clock_is_behind() {
 async fn a_purge_deletes_the_earlier_blobs_of_a_node_whose_clock_is_ahead() {
     for is_older in [false, true] {
         let nodes = TestNode::cluster(2, &[]).await;
+        tell_time(&nodes[0], -20, is_older);
         tell_time(&nodes[1], 20, is_older);
         split(&nodes).await;
         purge(&nodes[0]).await;
@@ -188,4 +191,37 @@ async fn an_evacuation_hands_a_purge_over_with_the_time_of_the_receiver() {
     let handed = nodes[0].node().mailbox.purge_records_for(&to, &record).await.unwrap().remove(0);
     let shift = Millis(MailPurge::decode(handed).unwrap().until_ms).ahead_of(until);
     assert!((-23_000..=-20_000).contains(&shift), "{shift}");
+}
+
+#[tokio::test]
+async fn a_node_delivers_nothing_while_a_live_node_has_yet_to_tell_the_purges_of_that_mailbox() {
+    let nodes = TestNode::cluster(2, &[]).await;
+    store(&nodes[1], "purged").await;
+    split(&nodes).await;
+    purge(&nodes[0]).await;
+    let (answers, asked) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
+    let (may_answer, counted) = (answers.clone(), asked.clone());
+    mailbox_frames(&nodes[1], |_, body| match body {
+        Body::MailPurge(purge) if !purge.mailbox.is_empty() => Verdict::Lose,
+        _ => Verdict::Pass,
+    });
+    // The comparison of all purges never gets an answer, and at first neither does the question about this mailbox.
+    frames(&nodes[0], &nodes[0].node().cluster.services.cluster, move |_, body| match body {
+        Body::CompareRows(range) if range.after.starts_with(PURGES) => {
+            let is_for_mailbox = range.after.len() > PURGES.len();
+            counted.fetch_add(is_for_mailbox.into(), Ordering::Relaxed);
+            if is_for_mailbox && may_answer.load(Ordering::Relaxed) { Verdict::Pass } else { Verdict::Lose }
+        }
+        _ => Verdict::Pass,
+    });
+    heal(&nodes).await;
+    store(&nodes[1], "later").await;
+    let mut recipient = Application::open(nodes[1].public, handshake(&id('b'))).await;
+    until("the node has asked in vain", || asked.load(Ordering::Relaxed) >= 2).await;
+    answers.store(true, Ordering::Relaxed);
+    let mut first = recipient.next().await;
+    while first.payload["type"] == "CaughtUp" {
+        first = recipient.next().await;
+    }
+    assert_eq!(first.contents, b"later");
 }

@@ -195,3 +195,19 @@ async fn other_senders_need_no_look_up() {
     until("the node has read its store", || !may_refuse(0)).await;
     assert!(!(0..1000).any(may_refuse));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn changes_of_one_list_in_two_regions_that_are_cut_apart_both_stay() {
+    let regions = Regions::start(&[1, 1], &[("RELAY_RATE_LIMIT", "100000")]).await;
+    regions.split().await;
+    for (node, seed) in regions.nodes().zip([PEST, FRIEND]) {
+        write(node, seed).await;
+        let refusal = with(refusal_of(&waiting(node).await.0[0]), json!({"sender_id": proven_id(seed)}));
+        ask(&mut user(node, OWNER).await, &refusal).await;
+    }
+    regions.heal().await;
+    for node in regions.nodes() {
+        let mut owner = user(node, OWNER).await;
+        until_async("the region lists both senders", async || listed(&mut owner).await.len() == 2).await;
+    }
+}

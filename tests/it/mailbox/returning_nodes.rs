@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use waystation::cluster::FrameHandler;
+use waystation::cluster::replicated_records::SharedKind;
 use waystation::domain::mailbox::MailboxKey;
 use waystation::platform::time::monotonic;
 
@@ -53,7 +54,7 @@ async fn pause(node: &TestNode) {
 /// How many tombstones a node has for the recipient of [`deliver_from_second`].
 async fn tombstones(node: &TestNode) -> usize {
     let mailbox = hex::encode(MailboxKey::blobs(&id('b')).0);
-    node.node().cluster.records.count_tagged_here("mail-done", &mailbox).await.unwrap()
+    node.node().cluster.records.count_tagged_here(SharedKind::Tombstone, &mailbox).await.unwrap()
 }
 
 #[tokio::test]

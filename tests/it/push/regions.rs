@@ -1,7 +1,7 @@
 //! A push subscription takes effect in every region, and so does its cancellation.
 
 use serde_json::json;
-use waystation::cluster::replicated_records::SUBSCRIPTION;
+use waystation::cluster::replicated_records::SharedKind;
 use waystation::domain::mailbox::MailboxKey;
 
 use super::{Setup, connect, has_filter, request, store};
@@ -18,7 +18,7 @@ async fn is_subscribed(node: &TestNode, seed: u8, wanted: bool) {
     has_filter(node).await;
     let (records, mailbox) = (&node.node().cluster.records, MailboxKey::blobs(&proven_id(seed)));
     until_async("the subscription is copied", async || {
-        let record = records.fetch(SUBSCRIPTION, &hex::encode(mailbox.0)).await.unwrap();
+        let record = records.fetch(SharedKind::Subscription, &hex::encode(mailbox.0)).await.unwrap();
         record.is_some_and(|record| record.value.is_empty() != wanted) && records.may_be_subscribed(mailbox)
     })
     .await;

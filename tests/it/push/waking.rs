@@ -2,7 +2,7 @@
 
 use serde_json::json;
 use waystation::cluster::proto::SharedRecord;
-use waystation::cluster::replicated_records::SUBSCRIPTION;
+use waystation::cluster::replicated_records::SharedKind;
 use waystation::domain::mailbox::MailboxKey;
 
 use super::{Setup, connect, has_filter, request, store, subscription};
@@ -81,7 +81,7 @@ async fn a_node_that_does_not_push_tells_a_new_one_of_more_subscriptions_than_fi
     let mailboxes: Vec<_> = (0..9000).map(|number| MailboxKey::blobs(&number.to_string())).collect();
     let records = &holder.node().cluster.records;
     mailboxes[1..].iter().for_each(|mailbox| records.confirm_subscriber(*mailbox));
-    let (kind, id) = (SUBSCRIPTION.to_owned(), hex::encode(mailboxes[0].0));
+    let (kind, id) = (SharedKind::Subscription.into(), hex::encode(mailboxes[0].0));
     let record = SharedRecord { kind, id, value: "x".into(), expires_ms: u64::MAX / 2, ..SharedRecord::default() };
     records.merge(&record).await.unwrap();
     let node = holder.join(&setup.with(&[])).await;
@@ -112,7 +112,8 @@ async fn only_the_owner_of_a_mailbox_has_a_subscription() {
 async fn a_subscription_expires_and_a_prompt_repeat_writes_nothing() {
     let setup = Setup::new().await;
     let name = hex::encode(MailboxKey::blobs(&proven_id(1)).0);
-    let record = async |node: &TestNode| node.node().cluster.records.fetch_here(SUBSCRIPTION, &name).await.unwrap();
+    let record =
+        async |node: &TestNode| node.node().cluster.records.fetch_here(SharedKind::Subscription, &name).await.unwrap();
     let node = TestNode::start(&setup.with(&[])).await;
     setup.subscribe(&node, 1).await;
     let first = record(&node).await.unwrap();
@@ -189,4 +190,32 @@ async fn a_muted_key_is_stored_without_a_push_and_a_refused_one_causes_neither()
     setup.expect_no_push(&node).await;
     assert_eq!(node.count_blobs(), 0);
     setup.wake(&node, 1).await;
+}
+
+#[tokio::test]
+async fn a_retry_at_another_node_is_deleted_and_wakes_nobody() {
+    // The first retry is found by its push, and the second, which has none, by the sweep.
+    for (wakes, interval) in [(true, "3600"), (false, "1")] {
+        let mut setup = Setup::new().await;
+        let nodes = TestNode::cluster(2, &setup.with(&[("RELAY_CLEANUP_INTERVAL", interval)])).await;
+        futures::future::join_all(nodes.iter().map(has_filter)).await;
+        setup.subscribe(&nodes[0], 1).await;
+        let send = async |node: &TestNode, wakes: bool| {
+            let mut sender = Application::idle(node.public, handshake(&id('a'))).await;
+            sender.send("m", &with(update(&proven_id(1)), json!({"wake": wakes})), b"x").await;
+            sender.expect_stored("m").await;
+        };
+        send(&nodes[0], true).await;
+        setup.expect_push(1).await;
+        let mut device = Application::open(nodes[0].public, proof(1)).await;
+        let blob = device.expect_blob(b"x").await.id;
+        device.backlog().await;
+        device.send("a", &json!({"type": "Acknowledgment", "message_id": blob, "status": "Delivered"}), b"").await;
+        device.ping().await;
+        drop(device);
+        nodes[0].websockets_are(0).await;
+        send(&nodes[1], wakes).await;
+        until("the retry is deleted", || nodes[1].count_blobs() == 0).await;
+        setup.expect_no_push(&nodes[1]).await;
+    }
 }

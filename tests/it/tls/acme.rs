@@ -6,6 +6,7 @@ use std::slice::from_ref;
 use futures::future::join_all;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
+use waystation::cluster::replicated_records::SharedKind;
 use waystation::edge::admin::proto::RenewCertificateRequest;
 
 use super::{NAME, listed, node_at_443, problem, shared_certificate, tls_port};
@@ -55,7 +56,7 @@ fn addresses() -> [SocketAddr; 3] {
 async fn stored_version(node: &TestNode, pebble: &Pebble) -> u64 {
     let authority = hex::encode(&waystation::domain::digest(&[pebble.directory.as_bytes()])[..8]);
     let id = format!("certificate/{authority}/{NAME}");
-    node.node().cluster.records.fetch_here("acme", &id).await.unwrap().unwrap().version
+    node.node().cluster.records.fetch_here(SharedKind::Acme, &id).await.unwrap().unwrap().version
 }
 
 #[tokio::test]

@@ -11,6 +11,7 @@ use futures::future::try_join_all;
 
 use super::bindings::{Binding, Merged, binding_found, bound, bound_from};
 use super::{Claims, PAGE};
+use crate::capabilities::Capability;
 use crate::index::Topic;
 use crate::proto::{Bound, frame::Body, reply};
 use crate::view::Member;
@@ -82,7 +83,7 @@ impl Claims {
         let view = self.view();
         if merged.before.is_some() {
             // Any node of an older release may have accepted the replaced key.
-            let older = view.others().filter(|node| !node.info.has_all_bindings);
+            let older = view.others().filter(|node| !node.info.has(Capability::AllBindings));
             self.tell(older, principal, &merged.binding);
         }
         // Nodes that share this store would never find out, because their own merge would change nothing.

@@ -8,16 +8,15 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::convert;
 use crate::proto::{BindingFound, Bound};
 use crate::replicated_records::Blocks;
+use crate::{belongings, convert};
 use waystation_domain::clock::{Epoch, Millis};
-use waystation_domain::placement::KeyHash;
 use waystation_domain::principal::{Kind, Principal};
 use waystation_platform::time;
 use waystation_store::{Applied, Record, RecordKind, Records, StoreError, Write};
 
-const PREFIX: &[u8] = RecordKind::Binding.prefix().as_bytes();
+pub(super) const PREFIX: &[u8] = RecordKind::Binding.prefix().as_bytes();
 
 /// Prefix of the copies of new bindings that the other nodes may not have been told of.
 const UNANNOUNCED: &[u8] = RecordKind::Unannounced.prefix().as_bytes();
@@ -73,15 +72,6 @@ pub struct Row {
     pub binding: Binding,
 }
 
-impl Row {
-    /// A hash that is the same in all stores that have this binding. Nodes exchange it, so the formula must never
-    /// change.
-    #[must_use]
-    pub fn fingerprint(&self) -> u64 {
-        KeyHash::of(&[&self.key, &self.binding.bound_at.0.to_be_bytes(), &self.binding.key]).0
-    }
-}
-
 /// The bindings in this node's store.
 #[derive(Clone)]
 pub struct Bindings {
@@ -107,7 +97,7 @@ impl Bindings {
     /// # Errors
     /// When the store fails.
     pub async fn get(&self, principal: &Principal) -> Result<Option<Binding>, StoreError> {
-        let found = self.records.get(&row(PREFIX, principal), time::now()).await?;
+        let found = self.records.get(&key_of(principal), time::now()).await?;
         Ok(self.in_effect(principal, found.and_then(|record| decode(&record.value))))
     }
 
@@ -125,7 +115,7 @@ impl Bindings {
     /// Makes the row of a released name say what is in effect, for comparisons and for a rollback of the relay.
     /// Returns whether the row was outdated.
     pub(super) async fn rewrite(&self, principal: &Principal) -> Result<bool, StoreError> {
-        let key = row(PREFIX, principal);
+        let key = key_of(principal);
         let expected = self.records.get(&key, time::now()).await?.map(|record| record.value);
         let wanted = self.in_effect(principal, expected.as_ref().and_then(decode)).as_ref().map(encode);
         if wanted == expected {
@@ -133,7 +123,7 @@ impl Bindings {
         }
         // An expired record stands for a deletion, which could not spare a binding that was made meanwhile.
         let record = wanted.map_or(Record::until(Bytes::new(), Millis(1)), Record::lasting);
-        self.records.apply(vec![Write::PutIf { key, expected, record }], time::now()).await.map(|_| true)
+        self.records.apply(belongings::replace(key, expected, record), time::now()).await.map(|_| true)
     }
 
     /// Binds a name unless it is bound, whatever the epochs: another node of this store may have bound it a moment ago,
@@ -149,7 +139,7 @@ impl Bindings {
         is_unannounced: bool,
     ) -> Result<Binding, StoreError> {
         let record = Record::lasting(encode(&new));
-        let mut writes = vec![Write::PutIf { key: row(PREFIX, principal), expected: None, record: record.clone() }];
+        let mut writes = belongings::replace(key_of(principal), None, record.clone());
         writes.extend(is_unannounced.then(|| Write::Put { key: row(UNANNOUNCED, principal), record }));
         if self.records.apply(writes, time::now()).await? == Applied::Done {
             return Ok(new);
@@ -196,7 +186,7 @@ impl Bindings {
         offered: Binding,
         is_spared: impl Fn(&Binding) -> bool,
     ) -> Result<Merged, StoreError> {
-        let key = row(PREFIX, principal);
+        let key = key_of(principal);
         loop {
             let known = self.records.get(&key, time::now()).await?;
             let binding = self.in_effect(principal, known.as_ref().and_then(|record| decode(&record.value)));
@@ -205,14 +195,11 @@ impl Bindings {
                 let binding = binding.unwrap_or_default();
                 return Ok(Merged { before: Some(binding.clone()), binding });
             }
-            let write = Write::PutIf {
-                key: key.clone(),
-                expected: known.map(|record| record.value),
-                record: Record::lasting(encode(&offered)),
-            };
+            let expected = known.map(|record| record.value);
+            let writes = belongings::replace(key.clone(), expected, Record::lasting(encode(&offered)));
             // The write was refused because another caller wrote first: compare again. The loop ends, because each such
             // write is an older binding.
-            if self.records.apply(vec![write], time::now()).await? == Applied::Done {
+            if self.records.apply(writes, time::now()).await? == Applied::Done {
                 return Ok(Merged { binding: offered, before: binding });
             }
         }
@@ -275,11 +262,17 @@ pub(super) fn binding_found(binding: &Binding) -> BindingFound {
     BindingFound { key: binding.key.clone(), bound_at: binding.bound_at.0, is_new: false }
 }
 
+/// The key of the record that binds a name.
+#[must_use]
+pub fn key_of(principal: &Principal) -> Bytes {
+    row(PREFIX, principal)
+}
+
 fn row(prefix: &[u8], principal: &Principal) -> Bytes {
     Bytes::from([prefix, &[principal.kind.byte()], principal.name.as_bytes()].concat())
 }
 
-fn principal_in(prefix: &[u8], row: &[u8]) -> Option<Principal> {
+pub(super) fn principal_in(prefix: &[u8], row: &[u8]) -> Option<Principal> {
     let (kind, name) = row.strip_prefix(prefix)?.split_first()?;
     let kind = match kind {
         b'v' => Kind::Vault,

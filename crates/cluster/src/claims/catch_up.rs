@@ -16,7 +16,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Claims;
-use super::compare::CompareError;
+use crate::capabilities::Capability;
+use crate::comparison::CompareError;
 use crate::index::Topic;
 use crate::proto::BindingsSpread;
 use crate::view::{Member, View};
@@ -117,7 +118,7 @@ impl Claims {
         let view = self.view();
         let has_same_nodes = |earlier: &Arc<View>| view.others().all(|node| earlier.is_live(&node.run));
         self.inner.cluster_size.get().is_some()
-            && view.others().all(|node| node.info.has_all_bindings || view.shares_store(node))
+            && view.others().all(|node| node.info.has(Capability::AllBindings) || view.shares_store(node))
             && self.inner.progress.lock().caught_up.as_ref().is_some_and(has_same_nodes)
     }
 
@@ -159,6 +160,7 @@ impl Claims {
     /// a view before it publishes that view.
     pub(crate) async fn keep_up(&self, views: watch::Receiver<Arc<View>>) {
         tokio::select! {
+            () = self.hand_over(views.clone()) => {}
             () = self.follow_views(views) => {}
             () = self.send_batches() => {}
         }
@@ -247,7 +249,7 @@ impl Claims {
     /// Follows the best node that answers and is not new, and compares the stores unless they are known to be equal.
     async fn follow_best(&self, view: &View) -> Result<Attempt, StoreError> {
         let mut new_nodes = 0;
-        for (rank, Member { run, .. }) in ranked(view).into_iter().enumerate() {
+        for (rank, node @ Member { run, .. }) in ranked(view).into_iter().enumerate() {
             let success = if rank == 0 { Attempt::Best } else { Attempt::Substitute };
             if self.inner.neighbours.lock().follows_unbroken(run) {
                 return Ok(success);
@@ -259,11 +261,12 @@ impl Claims {
             }
             self.record_progress(|progress| progress.caught_up = None);
             self.inner.neighbours.lock().follow(run);
-            let Err(error) = self.compare(run).await else { return Ok(success) };
+            let Err(error) = self.compare(view, node).await else { return Ok(success) };
             self.inner.neighbours.lock().set_broken();
             match error {
                 CompareError::Store(error) => return Err(error),
-                CompareError::Node(error) => {
+                CompareError::Outdated => break,
+                CompareError::Other(error) => {
                     tracing::debug!(node = %run.node, %error, "could not compare key bindings; will try another node");
                 }
             }
@@ -279,8 +282,9 @@ impl Claims {
     /// use the same database.
     async fn bootstrap_cluster(&self, view: &View, new_nodes: usize, waited: Duration) -> Result<(), StoreError> {
         let Some(by_seeds) = self.inner.cluster_size.get().map(|size| size()) else { return Ok(()) };
-        let present =
-            1 + new_nodes + view.others().filter(|node| !node.info.has_all_bindings || view.shares_store(node)).count();
+        let present = 1
+            + new_nodes
+            + view.others().filter(|node| !node.info.has(Capability::AllBindings) || view.shares_store(node)).count();
         let all = by_seeds.max(view.members.len());
         let is_only_database = self.inner.is_store_shared && view.other_stores().next().is_none();
         let is_enough = is_only_database || present >= all || (2 * present > all && waited >= BOOTSTRAP_DELAY);
@@ -299,11 +303,11 @@ impl Claims {
 
 /// The nodes that can be this node's upstream: they keep all bindings, and in another store.
 fn candidates(view: &View) -> impl Iterator<Item = &Member> {
-    view.others().filter(|node| node.info.has_all_bindings && !view.shares_store(node))
+    view.others().filter(|node| node.info.has(Capability::AllBindings) && !view.shares_store(node))
 }
 
 /// The [`candidates`], best first.
-fn ranked(view: &View) -> Vec<&Member> {
+pub(super) fn ranked(view: &View) -> Vec<&Member> {
     let mut nodes: Vec<_> = candidates(view).collect();
     // Nodes on a shared database rank last, because they must first be told of bindings that a sibling has stored.
     nodes.sort_by_key(|node| (node.info.shared_store.is_some(), node.info.declines_ownership(), node.hash));

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::Claims;
 use super::bindings::{Binding, bound};
+use crate::capabilities::Capability;
 use crate::convert;
 use crate::proto::claim_verdict::Outcome;
 use crate::proto::{self, ClaimVerdict, frame::Body, reply};
@@ -151,7 +152,7 @@ impl Claims {
     /// would have the binding until it has spread, and both may be on one machine.
     async fn store_third_copy(&self, view: &View, principal: &Principal, binding: &Binding) {
         let is_owner = |run: &NodeRun| view.owners(principal.hash()).any(|owner| owner.run == *run);
-        let answers = |node: &&Member| node.info.has_all_bindings && !self.inner.links.is_silent(&node.run);
+        let answers = |node: &&Member| node.info.has(Capability::AllBindings) && !self.inner.links.is_silent(&node.run);
         if is_owner(&view.me)
             && let Some(third) = view.other_stores().filter(answers).find(|node| !is_owner(&node.run))
         {

@@ -1,85 +1,86 @@
-//! Anti-entropy for key bindings: makes the stores of a follower and its upstream node equal. The follower sends the
-//! fingerprints of its bindings, page by page, and each side then receives the bindings that it lacks.
-//!
-//! A comparison reads all bindings on both sides, and sends eight bytes for each. In exchange it needs no cursor, which
-//! a restored backup, a damaged log or a rollback to an older release would silently invalidate.
+//! Makes the key bindings of a follower and its upstream node equal, by a [comparison](crate::comparison).
 
-use std::collections::HashSet;
+use std::time::Duration;
 
+use async_trait::async_trait;
 use bytes::Bytes;
 
-use super::bindings::{Row, bound};
-use super::{Claims, PAGE, PAGE_TIMEOUT};
+use super::Claims;
+use super::bindings::{self, PREFIX};
+use super::catch_up::ranked;
+use crate::capabilities::Capability;
+use crate::comparison::{CompareError, Comparison, Direction, Other, PAGE_TIMEOUT, ask_node};
 use crate::links::AskError;
-use crate::proto::{BindingsCompare, BindingsCompared, BindingsSpread, frame::Body, reply};
+use crate::proto::{BindingsSpread, CompareRows, RowsCompared, row::Row};
+use crate::view::{Member, View};
 use waystation_domain::ids::NodeRun;
-use waystation_store::StoreError;
+use waystation_store::Record;
 
-/// Why a comparison has ended early.
-#[derive(Debug, thiserror::Error)]
-pub enum CompareError {
-    #[error(transparent)]
-    Store(#[from] StoreError),
-    #[error(transparent)]
-    Node(#[from] AskError),
+/// Delay before a page is repeated that the upstream node was too busy for.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+struct Upstream<'a> {
+    claims: &'a Claims,
+    node: &'a NodeRun,
+    /// The best-ranked node when the comparison began.
+    best: Option<&'a NodeRun>,
 }
 
 impl Claims {
-    /// Compares all bindings with those of the upstream node. This also subscribes this node to the upstream's new
-    /// bindings.
-    pub(super) async fn compare(&self, upstream: &NodeRun) -> Result<(), CompareError> {
+    /// Compares all bindings with those of the upstream node, which also subscribes this node to the upstream's new
+    /// bindings. A page that times out is repeated. If it does so twice, another node is tried, provided there is one.
+    pub(super) async fn compare(&self, view: &View, upstream: &Member) -> Result<(), CompareError> {
         self.inner.metrics.cluster.binding_comparisons.inc();
-        let mut after = Bytes::new();
+        if !upstream.info.has(Capability::ComparesRows) {
+            return self.compare_with_older(&upstream.run).await;
+        }
+        let candidates = ranked(view);
+        let other = Upstream { claims: self, node: &upstream.run, best: candidates.first().map(|best| &best.run) };
+        let mut comparison = Comparison::with_node(&self.inner.rows, PREFIX.into(), Direction::Both);
+        let mut failed_at = None;
         loop {
-            after = self.compare_page(upstream, after).await?;
-            if after.is_empty() {
-                return Ok(());
+            let result = comparison.run(&other).await;
+            let is_slow = matches!(result, Err(CompareError::Other(AskError::TimedOut | AskError::Busy)));
+            let is_stuck = failed_at.replace(comparison.position()) == Some(comparison.position());
+            if !is_slow || (is_stuck && candidates.last().is_some_and(|last| last.run != upstream.run)) {
+                return result;
             }
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
-    /// Compares one page of bindings, starting after the row key `after`. Returns the key at which the next page
-    /// starts, which is empty after the last page.
-    async fn compare_page(&self, upstream: &NodeRun, after: Bytes) -> Result<Bytes, CompareError> {
-        let (rows, until) = self.inner.bindings.page(Some(&after), PAGE).await?;
-        let fingerprints: Vec<_> = rows.iter().map(Row::fingerprint).collect();
-        let request = BindingsCompare { after, until: until.unwrap_or_default(), fingerprints: fingerprints.clone() };
-        let reply::Body::BindingsCompared(BindingsCompared { until, bindings, unknown }) =
-            self.inner.links.ask(upstream, Body::BindingsCompare(request), PAGE_TIMEOUT).await?
-        else {
-            return Err(AskError::Failed("unexpected reply".to_owned()).into());
-        };
-        self.learn_all(bindings, upstream).await?;
-        let unknown: HashSet<_> = unknown.into_iter().collect();
-        let lacking =
-            rows.iter().zip(fingerprints).filter(|(row, print)| covers(&until, row) && unknown.contains(print));
-        let bindings: Vec<_> = lacking.map(|(row, _)| bound(&row.principal, &row.binding)).collect();
-        if !bindings.is_empty() {
-            self.send_bindings(upstream, BindingsSpread { bindings, has_gap: false }).await?;
-            self.note_new_binding();
-        }
-        Ok(until)
-    }
-
-    /// Compares a page of a follower's fingerprints with this store. The reply has the bindings that the follower
-    /// lacks, and the fingerprints that this store does not know.
-    pub async fn answer_compare(self, from: NodeRun, request: BindingsCompare) -> Result<reply::Body, StoreError> {
-        let BindingsCompare { after, until, fingerprints } = request;
-        if after.is_empty() {
-            // Register the follower before reading: later bindings are forwarded, and earlier ones are in the pages.
-            self.inner.neighbours.lock().add_follower(&from);
-        }
-        let (rows, last) = self.inner.bindings.page(Some(&after), PAGE).await?;
-        // If this store's page ends before the follower's page does, the next request covers the rest.
-        let until = last.filter(|last| until.is_empty() || *last < until).unwrap_or(until);
-        let mut unknown: HashSet<_> = fingerprints.into_iter().collect();
-        let lacking = rows.iter().filter(|row| covers(&until, row) && !unknown.remove(&row.fingerprint()));
-        let bindings = lacking.map(|row| bound(&row.principal, &row.binding)).collect();
-        Ok(reply::Body::BindingsCompared(BindingsCompared { until, bindings, unknown: unknown.into_iter().collect() }))
+    /// Forwards new bindings to a node from now on. Call this before its first page is read, so that each binding is
+    /// either in a page or forwarded.
+    pub(crate) fn add_follower(&self, node: &NodeRun) {
+        self.inner.neighbours.lock().add_follower(node);
     }
 }
 
-/// Whether a row's key is at most `until`. An empty `until` means that the range has no upper bound.
-fn covers(until: &Bytes, row: &Row) -> bool {
-    until.is_empty() || row.key <= *until
+#[async_trait]
+impl Other for Upstream<'_> {
+    type Error = CompareError;
+
+    async fn ask(&self, request: CompareRows) -> Result<Option<RowsCompared>, CompareError> {
+        // This is checked between two steps, because a binding that is stored must be announced too.
+        if ranked(&self.claims.view()).first().map(|best| &best.run) != self.best {
+            return Err(CompareError::Outdated);
+        }
+        Ok(Some(ask_node(&self.claims.inner.links, self.node, request, PAGE_TIMEOUT).await?))
+    }
+
+    async fn send(&self, rows: Vec<(Bytes, Record)>) -> Result<(), CompareError> {
+        let parsed = rows.iter().filter_map(|(key, record)| bindings::parse(key, record));
+        let bindings = parsed.map(|(name, binding)| bindings::bound(&name, &binding)).collect();
+        self.claims.send_bindings(self.node, BindingsSpread { bindings, has_gap: false }).await?;
+        self.claims.note_new_binding();
+        Ok(())
+    }
+
+    async fn merge(&self, fetched: RowsCompared) -> Result<(), CompareError> {
+        let bindings = fetched.rows.into_iter().filter_map(|row| match row.row? {
+            Row::Binding(bound) => Some(bound),
+            Row::Replicated(_) | Row::Record(_) | Row::Entry(_) => None,
+        });
+        Ok(self.claims.learn_all(bindings.collect(), self.node).await?)
+    }
 }

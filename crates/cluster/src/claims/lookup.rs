@@ -5,24 +5,27 @@
 //! that are not settled. If they do not answer, the name counts as free, unless this store has never caught up with its
 //! cluster.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
 
-use super::bindings::{Binding, binding_found};
+use super::bindings::{Binding, PREFIX, binding_found, principal_in};
 use super::{ClaimError, Claims, NODE_TIMEOUT};
-use crate::convert;
+use crate::capabilities::Capability;
 use crate::index::Topic;
 use crate::proto::{self, BindingFound, frame::Body, reply};
 use crate::view::{Member, View};
+use crate::{belongings, convert};
 use waystation_domain::clock::Epoch;
 use waystation_domain::ids::NodeRun;
+use waystation_domain::mailbox::attachment::OwnerHash;
 use waystation_domain::principal::Principal;
 use waystation_observe::work::Work;
 use waystation_platform::time;
-use waystation_store::{MAX_PAGE_RECORDS, StoreError};
+use waystation_store::StoreError;
 
 /// Timeout for reading the store when a federated cluster asks which key owns a name. A database that is down would
 /// delay the reply until that cluster has given up, and it would then treat the name as free.
@@ -50,25 +53,22 @@ impl Claims {
         Ok(self.inner.bindings.get(principal).await?.map(|binding| binding.key))
     }
 
-    /// Scans all bindings in this node's store, and returns the names for which `is_wanted(name, key)` holds.
+    /// The names that this node's store binds to a key, except for the key's own id, each with the epoch of its binding.
+    /// They are found among the key's [belongings].
     ///
     /// # Errors
     /// When the store fails.
-    pub async fn names_here(
-        &self,
-        is_wanted: impl Fn(&Principal, &[u8]) -> bool,
-    ) -> Result<Vec<Principal>, StoreError> {
-        let (mut names, mut after) = (Vec::new(), None::<Bytes>);
-        loop {
-            let (rows, last) = self.inner.bindings.page(after.as_deref(), MAX_PAGE_RECORDS).await?;
-            names.extend(
-                rows.into_iter().filter(|row| is_wanted(&row.principal, &row.binding.key)).map(|row| row.principal),
-            );
-            if last.is_none() {
-                return Ok(names);
-            }
-            after = last;
+    pub async fn names_of(&self, key: &[u8]) -> Result<Vec<(Principal, Epoch)>, StoreError> {
+        let rows = belongings::list(&*self.inner.rows.store, OwnerHash::of(key), PREFIX).await?;
+        let mut listed: BTreeSet<_> = rows.iter().filter_map(|row| principal_in(PREFIX, row)).collect();
+        // Older releases have listed nothing, and the search for their bindings leaves the many client ids out.
+        listed.insert(Principal::mailbox_client(&hex::encode_upper(key)));
+        let mut names = Vec::new();
+        for name in listed {
+            let binding = self.binding_here(&name).await?.filter(|binding| binding.key == key);
+            names.extend(binding.map(|binding| (name, binding.bound_at)));
         }
+        Ok(names)
     }
 
     /// Like [`Claims::key_here`], but returns the whole binding, including its epoch.
@@ -125,7 +125,7 @@ impl Claims {
         {
             return Ok(Some(arrived));
         }
-        let has_all = |node: &Member| node.info.has_all_bindings;
+        let has_all = |node: &Member| node.info.has(Capability::AllBindings);
         let is_vouched_for = !is_new || view.others().any(|node| has_all(node) && replies.without.contains(&node.run));
         // Older releases keep a new binding only at its owner nodes, so one of them must have answered.
         let is_hidden =
@@ -143,7 +143,7 @@ impl Claims {
         if index.is_settled(Topic::Bindings, &view.me) {
             let owners: Vec<_> = view.owners(principal.hash()).collect();
             if let [first, second] = owners[..]
-                && first.info.has_all_bindings
+                && first.info.has(Capability::AllBindings)
                 && index.is_settled(Topic::Bindings, &second.run)
             {
                 nodes.retain(|node| *node != second.run);

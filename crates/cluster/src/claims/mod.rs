@@ -19,7 +19,7 @@
 //! | `neighbours`, `spread` | the nodes to which this node forwards new bindings, and the batches that carry them |
 //! | `catch_up`, `compare` | anti-entropy: chooses an upstream node, and makes the two stores equal |
 //! | `catch_up_state` | remembers whether this store has ever caught up with its cluster |
-//! | `hand_over` | sends nodes of older releases the bindings for which they are owner nodes |
+//! | `older` | compares and hands over bindings as the nodes of older releases expect it |
 //! | `release` | takes a name from its key, at an operator's command |
 //! | `moves` | imports bindings from a former store and from evacuated nodes |
 
@@ -29,10 +29,10 @@ mod catch_up;
 mod catch_up_state;
 mod claim;
 mod compare;
-mod hand_over;
 mod lookup;
 mod moves;
 mod neighbours;
+mod older;
 mod owner;
 mod release;
 mod spread;
@@ -47,8 +47,8 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::Instant;
 
 use super::copy_queues::CopyQueues;
+use crate::comparison::{PAGE, PAGE_TIMEOUT, Rows};
 use crate::context::Context;
-use crate::handover::LaggingNodes;
 use crate::index::Index;
 use crate::links::Links;
 use crate::pauses::Pauses;
@@ -64,7 +64,7 @@ use waystation_observe::metrics::Metrics;
 use waystation_observe::work::Work;
 use waystation_platform::time;
 use waystation_runtime::supervisor::Supervisor;
-use waystation_store::{Records, StoreError};
+use waystation_store::StoreError;
 
 use bindings::Bindings;
 use catch_up::{ClusterSize, Progress};
@@ -74,12 +74,6 @@ use neighbours::Neighbours;
 
 /// Timeout for a node to report or store one binding.
 const NODE_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// Bindings that are read, compared or sent at a time.
-const PAGE: usize = 1_024;
-
-/// Timeout for a node to read or store a page of bindings.
-const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Most names that this node binds at once. Other claims are retried.
 const MAX_BINDS: usize = 4_096;
@@ -100,6 +94,7 @@ struct Inner {
     pauses: Arc<Pauses>,
     index: Index,
     presence: Presence,
+    rows: Arc<Rows>,
     bindings: Bindings,
     catch_up_state: CatchUpState,
     clock: Mutex<HybridClock>,
@@ -113,9 +108,7 @@ struct Inner {
     progress: Mutex<Progress>,
     /// Returns the cluster's size according to the seeds. It is set once the node has joined its cluster.
     cluster_size: OnceLock<ClusterSize>,
-    /// Owner nodes of older releases that have not stored the bindings that were sent to them.
-    lagging: Mutex<LaggingNodes>,
-    /// Whether an owner node of an older release may lack a binding, so that the next handover must send all bindings.
+    /// Whether an owner node of an older release may lack a binding, so that the handover must be repeated.
     has_unstored: AtomicBool,
     /// Wakes the handover task when `has_unstored` is set.
     unstored: Notify,
@@ -134,12 +127,12 @@ struct Inner {
 }
 
 impl Claims {
-    /// Keeps bindings in `records`.
+    /// Keeps bindings in the store of `rows`.
     #[must_use]
     pub(super) fn new(
         context: Context,
         presence: Presence,
-        records: Arc<dyn Records>,
+        rows: Arc<Rows>,
         blocks: Arc<Blocks>,
         supervisor: Supervisor,
     ) -> Self {
@@ -152,8 +145,9 @@ impl Claims {
             pauses,
             index,
             presence,
-            bindings: Bindings { records: records.clone(), blocks },
-            catch_up_state: CatchUpState::new(records),
+            bindings: Bindings { records: rows.store.clone(), blocks },
+            catch_up_state: CatchUpState::new(rows.store.clone()),
+            rows,
             clock: Mutex::default(),
             rebound: RwLock::default(),
             neighbours: Mutex::default(),
@@ -162,7 +156,6 @@ impl Claims {
             behind: Notify::new(),
             progress: Mutex::default(),
             cluster_size: OnceLock::new(),
-            lagging: Mutex::default(),
             has_unstored: AtomicBool::new(false),
             unstored: Notify::new(),
             is_store_shared: first.is_store_shared(),

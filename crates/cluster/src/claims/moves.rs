@@ -14,6 +14,7 @@ impl Claims {
         let Some((principal, binding)) = bindings::parse(key, record) else { return Ok(false) };
         let merged = self.inner.bindings.merge(&principal, binding).await?;
         if merged.has_new_key() {
+            self.notify(&principal, &merged.binding);
             // While this node was away, others may have given the name to a newer key, or to clients without one.
             self.ask_all(self.view().others(), &Body::Bound(bound(&principal, &merged.binding))).await;
         }

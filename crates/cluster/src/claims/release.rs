@@ -9,7 +9,8 @@ use super::Claims;
 use super::bindings::Binding;
 use super::spread::Source;
 use crate::proto::{SharedRecord, StoredRelease};
-use crate::replicated_records::{PUSH_TOKENS, REFUSED_SENDERS, Release, ReplicatedRecords, SUBSCRIPTION};
+use crate::purges::Subject;
+use crate::replicated_records::{Release, ReplicatedRecords};
 use waystation_domain::clock::Epoch;
 use waystation_domain::mailbox::MailboxKey;
 use waystation_domain::principal::{Kind, Principal};
@@ -62,19 +63,14 @@ impl Claims {
             _ => {}
         }
         let mailbox = name.token().unwrap_or(&name.name);
-        let (kinds, id, blank): (&[_], _, _) = match name.kind {
-            Kind::Vault if is_freed || was_outdated => (&[PUSH_TOKENS], name.name.to_string(), "[]"),
+        let subject = match name.kind {
+            Kind::Vault if is_freed || was_outdated => Subject::Devices(&name.name),
             // A next key voids these records by itself. A token that equals a client's id never owned that mailbox.
             Kind::Mailbox if is_freed && self.key_here(&Principal::mailbox_client(mailbox)).await?.is_none() => {
-                (&[SUBSCRIPTION, REFUSED_SENDERS], hex::encode(MailboxKey::blobs(mailbox).0), "")
+                Subject::Mailbox(MailboxKey::blobs(mailbox))
             }
             _ => return Ok(()),
         };
-        for kind in kinds {
-            if let Some(old) = records.fetch_here(kind, &id).await?.filter(|old| old.version < release.at.0) {
-                records.store(SharedRecord { value: blank.into(), version: release.at.0, ..old }).await?;
-            }
-        }
-        Ok(())
+        records.release(subject, release.at).await
     }
 }

@@ -1,43 +1,23 @@
-//! Anti-entropy between clusters: finds the rows of this node's store that a federated cluster lacks, and sends them.
-//!
-//! Like the comparison between nodes, this reads all rows and needs no cursor. The connection may have high latency and
-//! little bandwidth, so several pages are in flight at a time, and each page is first compared by a single digest. Only
-//! if the digests differ does the sender list a fingerprint for each row, and then send the rows that the other cluster
-//! does not know.
+//! Runs the [comparison](crate::comparison) with a federated cluster, and answers those of other clusters.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::convert::Infallible;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use bytes::Bytes;
-use futures::stream::BoxStream;
-use futures::{FutureExt, StreamExt, TryStreamExt, future, stream};
-use prost::Message;
 use tokio::time::{Instant, sleep};
 
-use super::send::{Sender, TIMEOUT};
-use super::{BATCH_ROWS, Copies, SPREAD_TIME};
-use crate::claims::bindings;
-use crate::federation_api::{Caller, ClusterName, PurgeHandler};
+use super::send::Sender;
+use super::{Copies, SPREAD_TIME};
+use crate::comparison::{BATCH_ROWS, Comparison, Direction, Other, PAGE, decode};
+use crate::federation_api::Caller;
 use crate::links::pending_requests;
-use crate::proto::{CompareRows, RowsCompared, SharedRecord, frame::Body, reply, row::Row};
-use crate::replicated_records::{self, BLOCK, prefix_of_kind};
-use waystation_domain::placement::KeyHash;
-use waystation_platform::time;
+use crate::proto::{CompareRows, RowsCompared, frame::Body, reply};
+use crate::purges::PURGES;
+use crate::replicated_records::{Reach, SharedKind};
 use waystation_store::{Record, RecordKind, StoreError};
-
-/// The number of rows in a page, and the number of pages in flight.
-pub(super) const PAGE: usize = 1_024;
-pub(super) const MAX_PAGES: usize = 8;
-
-/// The key prefix of the records of purges and erasures.
-pub(super) const PURGES: &[u8] = RecordKind::Purge.prefix().as_bytes();
-
-/// Most pages of its own store that a node reads to answer one page of a caller. Rows that it has not found by then are
-/// reported as unknown.
-const MAX_READS: usize = 8;
 
 /// Minimum time between two comparisons over one link.
 const MIN_INTERVAL: Duration = Duration::from_secs(10);
@@ -49,30 +29,18 @@ const MAX_RESERVATIONS: usize = 256;
 /// The key prefixes of the rows that decide who has access, which every store keeps. Blocks come before bindings,
 /// because they include the releases of names.
 pub(super) fn access_prefixes() -> [Bytes; 2] {
-    [prefix_of_kind(BLOCK), RecordKind::Binding.prefix().into()]
+    [SharedKind::Block.prefix(), RecordKind::Binding.prefix().into()]
 }
 
 /// The key prefixes of the rows that are copied. Clients' records come last, because bindings say who may change them.
 fn prefixes() -> Vec<Bytes> {
-    let records = replicated_records::COPIED.into_iter().filter(|kind| *kind != BLOCK);
-    access_prefixes().into_iter().chain(records.map(prefix_of_kind)).collect()
+    let copied = SharedKind::ALL.iter().filter(|kind| kind.rules().reach == Reach::Copied).map(|kind| kind.prefix());
+    access_prefixes().into_iter().chain(copied.filter(|prefix| !access_prefixes().contains(prefix))).collect()
 }
 
 /// Whether a request only compares purges. Any caller may send purges, whether its cluster is listed or not.
 pub(super) fn compares_purges(request: &CompareRows) -> bool {
     request.after.starts_with(PURGES) && !request.fetches
-}
-
-/// Combines the fingerprints of a page into one value that does not depend on their order.
-fn digest<'a>(fingerprints: impl IntoIterator<Item = &'a u64>) -> u64 {
-    fingerprints.into_iter().copied().fold(0, u64::wrapping_add)
-}
-
-pub(super) fn decode((key, record): (Bytes, Record)) -> Option<Row> {
-    match bindings::parse(&key, &record) {
-        Some((name, binding)) => Some(Row::Binding(bindings::bound(&name, &binding))),
-        None => SharedRecord::decode(record.value).ok().map(Row::Replicated),
-    }
 }
 
 impl Sender {
@@ -84,13 +52,12 @@ impl Sender {
                 self.queue.has_gap.notified().await;
                 continue;
             };
-            let mut sent = 0;
             for prefix in prefixes() {
-                sent += self.compare(&prefix).await?;
+                self.compare(prefix, Direction::Send).await?;
             }
             self.queue.close_gap(gap);
             self.remote.heard.has_compared.store(true, Ordering::Relaxed);
-            if sent > 0 {
+            if self.has_repaired.swap(false, Ordering::Relaxed) {
                 sleep(SPREAD_TIME).await;
             }
             self.send_batch(Vec::new(), true).await?;
@@ -99,131 +66,51 @@ impl Sender {
         }
     }
 
-    /// Sends the rows with this prefix that the other cluster lacks, and returns their number.
-    async fn compare(&self, prefix: &Bytes) -> Result<usize, StoreError> {
-        let compared = self.copies.pages(prefix.clone()).map_ok(|page| async move {
-            let lacking = page.lacking(|request| self.ask_to_compare(request).map(Some)).await;
-            let lacking: Vec<_> = lacking.into_iter().filter_map(decode).collect();
-            let count = lacking.len();
-            self.send(lacking).await.map(|()| count)
-        });
-        compared.try_buffer_unordered(MAX_PAGES).boxed().try_fold(0, |all, sent| future::ok(all + sent)).await
+    pub async fn compare(&self, prefix: Bytes, direction: Direction) -> Result<(), StoreError> {
+        Comparison::with_cluster(&self.copies.rows, prefix, direction).run(self).await
     }
 
     pub async fn ask_to_compare(&self, request: CompareRows) -> RowsCompared {
-        self.ask(Body::CompareRows(request), compared_in).await
+        let compared = |reply| if let reply::Body::RowsCompared(compared) = reply { Some(compared) } else { None };
+        self.ask_until_answered(Body::CompareRows(request), compared).await
     }
 }
 
-fn compared_in(reply: reply::Body) -> Option<RowsCompared> {
-    if let reply::Body::RowsCompared(compared) = reply { Some(compared) } else { None }
-}
+#[async_trait]
+impl Other for Sender {
+    type Error = StoreError;
 
-/// The rows of this store in one range of keys.
-pub(super) struct Page {
-    /// The request that compares the range by its digest.
-    pub range: CompareRows,
-    pub fingerprints: Vec<u64>,
-    rows: Vec<(Bytes, Record)>,
-}
+    async fn ask(&self, request: CompareRows) -> Result<Option<RowsCompared>, StoreError> {
+        Ok(Some(self.ask_to_compare(request).await))
+    }
 
-impl Page {
-    /// Returns the rows that the other cluster lacks, or all rows if `ask` gets no usable reply.
-    async fn lacking<F>(self, ask: impl Fn(CompareRows) -> F) -> Vec<(Bytes, Record)>
-    where
-        F: Future<Output = Option<RowsCompared>>,
-    {
-        let Self { range, fingerprints, rows } = self;
-        if rows.is_empty() {
-            return rows;
-        }
-        let compared = match ask(range.clone()).await {
-            Some(by_digest) if !by_digest.is_equal => ask(CompareRows { fingerprints, ..range }).await,
-            other => other,
-        };
-        let Some(compared) = compared else { return rows };
-        let unknown: HashSet<_> = compared.unknown.into_iter().collect();
-        (0..).zip(rows).filter(|(at, _)| unknown.contains(at)).map(|(_, row)| row).collect()
+    async fn send(&self, rows: Vec<(Bytes, Record)>) -> Result<(), StoreError> {
+        self.has_repaired.store(true, Ordering::Relaxed);
+        self.send_rows(rows.into_iter().filter_map(decode).collect()).await
+    }
+
+    async fn merge(&self, fetched: RowsCompared) -> Result<(), StoreError> {
+        self.merge_fetched(fetched).await
     }
 }
 
 impl Copies {
-    /// Finds the records of purges that a cluster lacks, a page at a time. An older release cannot compare purges, and
-    /// so seems to lack all of them.
-    pub fn lacking_purges<'a>(
-        &'a self,
-        cluster: &'a ClusterName,
-    ) -> BoxStream<'a, Result<Vec<(Bytes, Record)>, StoreError>> {
-        let ask = move |request| async move {
-            let client = self.federation.client.get().filter(|client| client.takes_copies(cluster) == Some(true))?;
-            let reply = client.ask(cluster, None, Body::CompareRows(request), TIMEOUT).await.ok()?;
-            compared_in(reply).filter(|compared| compared.knows_purges)
-        };
-        self.pages(PURGES.into()).map_ok(move |page| page.lacking(ask).map(Ok)).try_buffer_unordered(MAX_PAGES).boxed()
-    }
-
-    /// Reads the rows with this prefix. The last page is empty, and covers all keys after the last row.
-    pub(super) fn pages(&self, prefix: Bytes) -> BoxStream<'_, Result<Page, StoreError>> {
-        let pages = stream::try_unfold(Some((prefix.clone(), prefix)), move |next| async move {
-            let Some((prefix, after)) = next else { return Ok(None) };
-            let rows = self.store.scan(&prefix, Some(&after), PAGE, time::now()).await?;
-            let last = rows.last().map(|(key, _)| key.clone());
-            // Keys are UTF-8, in which the byte 0xff does not occur.
-            let until = last.clone().unwrap_or_else(|| [&prefix[..], &[0xff]].concat().into());
-            let fingerprints: Vec<_> = rows.iter().map(|row| self.fingerprint(row)).collect();
-            let range = CompareRows { after, until, digest: digest(&fingerprints), ..CompareRows::default() };
-            Ok(Some((Page { range, fingerprints, rows }, last.map(|last| (prefix, last)))))
-        });
-        pages.boxed()
-    }
-
-    /// Hashes a row's key and value. Clusters exchange this hash, so the formula must never change.
-    pub(super) fn fingerprint(&self, (key, record): &(Bytes, Record)) -> u64 {
-        match self.purge_handler(key) {
-            Some(purges) => KeyHash::of(&[key, &purges.identify(&record.value).to_be_bytes()]).0,
-            None => KeyHash::of(&[key, &record.value]).0,
-        }
-    }
-
-    /// The handler of the record with this key, if it is the record of a purge.
-    pub(super) fn purge_handler(&self, key: &[u8]) -> Option<Arc<dyn PurgeHandler>> {
-        key.starts_with(PURGES).then(|| self.federation.purges.get())?
-    }
-
     /// Compares a page of a caller's rows with this node's store. Replies "busy" if the page differs and another caller
     /// has reserved its range.
     pub(super) async fn answer_compare(&self, caller: Caller, page: CompareRows) -> Result<reply::Body, StoreError> {
-        let reply = |compared| Ok(reply::Body::RowsCompared(RowsCompared { knows_purges: true, ..compared }));
-        let prefix = prefixes().into_iter().chain([PURGES.into()]).find(|prefix| page.after.starts_with(prefix));
+        let known = if page.fetches { access_prefixes().into() } else { prefixes() };
+        let prefix = known.into_iter().chain([PURGES.into()]).find(|prefix| page.after.starts_with(prefix));
         let Some(prefix) = prefix.filter(|_| page.fingerprints.len() <= PAGE) else {
             // A later release may copy more kinds of rows. Reporting the page as equal keeps it from sending them.
-            return reply(RowsCompared { is_equal: true, ..RowsCompared::default() });
+            let equal = RowsCompared { is_equal: true, knows_purges: true, ..RowsCompared::default() };
+            return Ok(reply::Body::RowsCompared(equal));
         };
-        if page.fetches {
-            return reply(self.answer_fetch(&prefix, &page).await?);
-        }
-        let own = self.fingerprints(&prefix, &page).await?;
-        let unknown: Vec<u32> =
-            (0..).zip(&page.fingerprints).filter(|(_, print)| !own.contains(print)).map(|(at, _)| at).collect();
-        let is_equal = digest(&own) == page.digest;
-        let reserves = unknown.len() > BATCH_ROWS && prefix != PURGES;
-        if !is_equal && !self.reservations.lock().admit(caller, &page, reserves, Instant::now()) {
-            return Ok(pending_requests::busy());
-        }
-        reply(RowsCompared { is_equal, unknown, ..RowsCompared::default() })
-    }
-
-    /// Reads the fingerprints of this store's rows in the caller's key range, from at most [`MAX_READS`] pages.
-    async fn fingerprints(&self, prefix: &[u8], range: &CompareRows) -> Result<HashSet<u64>, StoreError> {
-        let mut found = HashSet::new();
-        let mut after = range.after.clone();
-        for _ in 0..MAX_READS {
-            let page = self.store.scan(prefix, Some(&after), PAGE, time::now()).await?;
-            found.extend(page.iter().filter(|(key, _)| *key <= range.until).map(|row| self.fingerprint(row)));
-            let Some((last, _)) = page.last().filter(|(last, _)| *last < range.until) else { break };
-            after = last.clone();
-        }
-        Ok(found)
+        let compared = self.rows.answer(&prefix, &page).await?;
+        let reserves = compared.unknown.len() > BATCH_ROWS && prefix != PURGES;
+        let is_admitted = page.fetches
+            || compared.is_equal
+            || self.reservations.lock().admit(caller, &page, reserves, Instant::now());
+        Ok(if is_admitted { reply::Body::RowsCompared(compared) } else { pending_requests::busy() })
     }
 }
 

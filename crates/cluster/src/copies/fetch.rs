@@ -2,22 +2,20 @@
 //!
 //! The other clusters would send these rows anyway, but only once they have called back, and then to whichever node
 //! answers. A load balancer does not even let them reach a node that is not ready. So the node asks over its own links,
-//! with the pages and digests of a [comparison](super::compare). Other records need no fetch: the node's own comparison
+//! with the pages and digests of a [comparison](crate::comparison). Other records need no fetch: the node's own comparison
 //! brings back the later versions of those that it has.
 
-use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt};
-
 use super::Copies;
-use super::compare::{MAX_PAGES, PAGE, PURGES, Page, access_prefixes, decode};
+use super::compare::access_prefixes;
 use super::send::{BACKOFF, Sender};
+use crate::comparison::{Direction, PAGE};
 use crate::federation_api::{Caller, ClusterName};
-use crate::proto::{self, CompareRows, RowsCompared};
+use crate::proto::{CompareRows, RowsCompared};
+use crate::purges::PURGES;
+use crate::remote::Remote;
 use waystation_platform::backoff::Backoff;
-use waystation_platform::time;
 use waystation_store::StoreError;
 
 /// Most clusters whose resync is remembered, which is as many as can be listed.
@@ -45,43 +43,25 @@ impl Sender {
         if can_fetch {
             let [blocks, bindings] = access_prefixes();
             let access = async {
-                self.fetch(blocks).await?;
-                self.fetch(bindings).await
+                self.compare(blocks, Direction::Fetch).await?;
+                self.compare(bindings, Direction::Fetch).await
             };
-            tokio::try_join!(access, self.fetch(PURGES.into()))?;
+            tokio::try_join!(access, self.compare(PURGES.into(), Direction::Fetch))?;
             heard.has_fetched.store(true, Ordering::Relaxed);
         }
         Ok(())
     }
 
-    async fn fetch(&self, prefix: Bytes) -> Result<(), StoreError> {
-        let fetched = self.copies.pages(prefix.clone()).map_ok(|page| self.fetch_page(&prefix, page));
-        fetched.try_buffer_unordered(MAX_PAGES).boxed().try_collect().await
-    }
-
-    async fn fetch_page(&self, prefix: &[u8], Page { range, fingerprints, .. }: Page) -> Result<(), StoreError> {
-        if !fingerprints.is_empty() && self.ask_to_compare(range.clone()).await.is_equal {
-            return Ok(());
+    pub async fn merge_fetched(&self, RowsCompared { rows, purges, .. }: RowsCompared) -> Result<(), StoreError> {
+        if !rows.is_empty() {
+            self.merge_kept(rows.into_iter().take(PAGE).filter_map(|row| row.row).collect()).await?;
         }
-        let handler = self.copies.federation.purges.get().ok_or(StoreError::Stopped)?;
-        let mut request = CompareRows { fingerprints, fetches: true, ..range };
-        let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
-        loop {
-            let RowsCompared { rows, purges, resume_after, .. } = self.ask_to_compare(request.clone()).await;
-            if !rows.is_empty() {
-                self.merge_kept(rows.into_iter().take(PAGE).filter_map(|row| row.row).collect()).await?;
-            }
-            while !purges.is_empty() && !handler.clone().import(&self.cluster, purges.clone()).await {
-                backoff.wait().await;
-            }
-            if resume_after <= request.after {
-                return Ok(());
-            }
-            // The next rows may have arrived meanwhile, from another cluster or because this one has sent them.
-            let own = self.copies.store.scan(prefix, Some(&resume_after), PAGE, time::now()).await?;
-            request.fingerprints = own.iter().map(|row| self.copies.fingerprint(row)).collect();
-            request.after = resume_after;
+        let handler = self.copies.rows.purges.get().ok_or(StoreError::Stopped)?;
+        let (from, mut backoff) = (Remote::Cluster(self.cluster.clone()), Backoff::new(BACKOFF.0, BACKOFF.1));
+        while !purges.is_empty() && !handler.clone().import(&from, purges.clone()).await {
+            backoff.wait().await;
         }
+        Ok(())
     }
 }
 
@@ -131,29 +111,5 @@ impl Copies {
                 resynced.insert(identity);
             }
         }
-    }
-
-    /// Returns up to a page of the rows in a caller's range that the caller lacks.
-    pub(super) async fn answer_fetch(&self, prefix: &[u8], range: &CompareRows) -> Result<RowsCompared, StoreError> {
-        let known: HashSet<_> = range.fingerprints.iter().collect();
-        let mut reply = RowsCompared::default();
-        if prefix != PURGES && !access_prefixes().iter().any(|fetched| fetched == prefix) {
-            return Ok(reply);
-        }
-        for row in self.store.scan(prefix, Some(&range.after), PAGE, time::now()).await? {
-            if row.0 > range.until {
-                reply.resume_after.clear();
-            }
-            if row.0 > range.until || reply.purges.len() >= PAGE {
-                break;
-            }
-            reply.resume_after = row.0.clone();
-            match self.purge_handler(&row.0) {
-                _ if known.contains(&self.fingerprint(&row)) => {}
-                Some(purges) => reply.purges.extend(purges.export(&row.1.value).await?),
-                None => reply.rows.push(proto::Row { row: decode(row) }),
-            }
-        }
-        Ok(reply)
     }
 }

@@ -14,7 +14,7 @@
 //! | file | content |
 //! |---|---|
 //! | `send` | sends new rows to a cluster, and raises its watermark |
-//! | `compare` | finds the rows and purges that a cluster lacks |
+//! | `compare` | finds the rows that a cluster lacks |
 //! | `fetch` | fetches the rows and purges that a starting node lacks |
 //! | `receive` | checks and stores the rows of another cluster |
 //! | `progress` | the watermarks, and which clusters have sent all their rows |
@@ -38,6 +38,7 @@ use tokio::sync::Semaphore;
 use self::compare::Reservations;
 use self::conflicts::Conflicts;
 use super::claims::Claims;
+use super::comparison::Rows;
 use super::context::Context;
 use super::copy_queues::CopyQueues;
 use super::federation_api::{Caller, ClusterName, FederationApi, FederationHandler};
@@ -47,13 +48,6 @@ use super::resync::Resync;
 use waystation_domain::ids::StoreId;
 use waystation_observe::metrics::Metrics;
 use waystation_runtime::supervisor::Supervisor;
-use waystation_store::Records;
-
-pub use progress::is_progress_record;
-
-/// A batch ends when it reaches this many rows or bytes. Batches are small because other frames queue behind them.
-const BATCH_ROWS: usize = 256;
-const BATCH_BYTES: usize = 32 << 10;
 
 /// Most requests of other clusters that may use the store at once, so that they do not crowd out this node's clients.
 const MAX_ANSWERS: usize = 8;
@@ -68,7 +62,7 @@ const NOT_LISTED: &str = "not_listed";
 pub struct Copies {
     claims: Claims,
     records: ReplicatedRecords,
-    store: Arc<dyn Records>,
+    rows: Arc<Rows>,
     federation: Arc<FederationApi>,
     queues: Arc<CopyQueues>,
     remotes: RwLock<HashMap<ClusterName, Arc<RemoteCluster>>>,
@@ -103,14 +97,14 @@ impl Copies {
         context: &Context,
         claims: &Claims,
         records: &ReplicatedRecords,
-        store: Arc<dyn Records>,
+        rows: Arc<Rows>,
         federation: &Arc<FederationApi>,
         supervisor: &Supervisor,
     ) -> Arc<Self> {
         let this = Arc::new(Self {
             claims: claims.clone(),
             records: records.clone(),
-            store,
+            rows,
             federation: federation.clone(),
             queues: context.copy_queues.clone(),
             remotes: RwLock::default(),

@@ -13,28 +13,17 @@ use super::Copies;
 use crate::federation_api::ClusterName;
 use crate::links::AskError;
 use crate::proto::SharedRecord;
+use crate::replicated_records::SharedKind::{self, SentAll, Watermark};
 use waystation_domain::clock::Epoch;
 use waystation_domain::principal::Principal;
 use waystation_platform::time;
 use waystation_store::StoreError;
 
-/// The kind of the records whose version is a cluster's watermark.
-const WATERMARK: &str = "peer-watermark";
-
 /// The watermark that protects no binding.
 const UNCONFIRMED: Epoch = Epoch(1);
 
-/// The kind of the records that say that a cluster has once sent all its rows.
-const SENT_ALL: &str = "peer-sent-all";
-
 /// The lifetime of both kinds of record: ten years, which stands for "never expires".
 const LIFETIME: Duration = Duration::from_secs(3650 * 86_400);
-
-/// Whether replicated records of this kind track the progress of copying, and so mean nothing to another cluster.
-#[must_use]
-pub fn is_progress_record(kind: &str) -> bool {
-    [WATERMARK, SENT_ALL].contains(&kind)
-}
 
 impl Copies {
     /// Asks which key owns a name, at the clusters whose bindings have not been copied here: those that run an older
@@ -64,7 +53,7 @@ impl Copies {
             return false;
         }
         if !remote.has_sent_all.load(Ordering::Relaxed)
-            && self.records.is_here(SENT_ALL, &self.id(cluster)).await == Ok(true)
+            && self.records.is_here(SentAll, &self.id(cluster)).await == Ok(true)
         {
             remote.has_sent_all.store(true, Ordering::Relaxed);
         }
@@ -82,7 +71,7 @@ impl Copies {
         self.remote(cluster).is_one_sided.store(false, Ordering::Relaxed);
         self.remote(cluster).heard.has_got_rows.store(true, Ordering::Relaxed);
         for id in self.ids(cluster) {
-            self.records.store_at_all(record(SENT_ALL, id, Epoch(1))).await?;
+            self.records.store(record(SentAll, id, Epoch(1))).await?;
         }
         Ok(())
     }
@@ -93,9 +82,9 @@ impl Copies {
     /// there the older binding wins until the cluster's first confirmation.
     pub(super) async fn load_progress(&self, cluster: &ClusterName) -> Result<(), StoreError> {
         if !self.has_copied(cluster).await {
-            self.records.fetch_from_all(SENT_ALL, &self.id(cluster)).await?;
+            self.records.fetch_from_all(SentAll, &self.id(cluster)).await?;
         }
-        if matches!(self.records.look_up(WATERMARK, &self.id(cluster)).await?, (None, true)) {
+        if matches!(self.records.look_up(Watermark, &self.id(cluster)).await?, (None, true)) {
             let is_unconfirmed = (self.began_empty.get() == Some(&true) && self.claims.awaits_only_regions())
                 || self.watermark(cluster).await? == Some(UNCONFIRMED);
             let to = if is_unconfirmed { UNCONFIRMED } else { self.claims.next_epoch(Epoch::default()) };
@@ -111,7 +100,7 @@ impl Copies {
     pub async fn watermark(&self, cluster: &ClusterName) -> Result<Option<Epoch>, StoreError> {
         let mut highest = None;
         for id in self.ids(cluster) {
-            let (found, _) = self.records.fetch_from_all(WATERMARK, &id).await?;
+            let (found, _) = self.records.fetch_from_all(Watermark, &id).await?;
             highest = highest.max(found.map(|record| Epoch(record.version)));
         }
         Ok(highest)
@@ -119,7 +108,7 @@ impl Copies {
 
     pub(super) async fn raise_watermark(&self, cluster: &ClusterName, to: Epoch) -> Result<(), StoreError> {
         for id in self.ids(cluster) {
-            self.records.store(record(WATERMARK, id, to)).await?;
+            self.records.store(record(Watermark, id, to)).await?;
         }
         Ok(())
     }
@@ -136,7 +125,7 @@ impl Copies {
     }
 }
 
-fn record(kind: &str, id: String, version: Epoch) -> SharedRecord {
+fn record(kind: SharedKind, id: String, version: Epoch) -> SharedRecord {
     let expires_ms = time::now().plus(LIFETIME).0;
-    SharedRecord { kind: kind.to_owned(), id, version: version.0, expires_ms, ..SharedRecord::default() }
+    SharedRecord { kind: kind.into(), id, version: version.0, expires_ms, ..SharedRecord::default() }
 }

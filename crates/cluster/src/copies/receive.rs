@@ -11,12 +11,13 @@ use prost::Message;
 use tokio::time::Instant;
 
 use super::compare::compares_purges;
-use super::{BATCH_BYTES, BATCH_ROWS, Copies, NOT_LISTED};
+use super::{Copies, NOT_LISTED};
 use crate::claims::bindings::{Binding, bound, bound_from};
+use crate::comparison::{BATCH_BYTES, BATCH_ROWS};
 use crate::federation_api::{Caller, ClusterName};
 use crate::links::pending_requests;
 use crate::proto::{self, Bound, CopyRows, RowsCopied, SharedRecord, frame::Body, reply, row::Row};
-use crate::replicated_records::{BLOCK, COPIED, RECOVERY_PROOF};
+use crate::replicated_records::{Reach, Removal, Rules, SharedKind, merged};
 use waystation_domain::clock::{Epoch, MAX_CLOCK_LEAD, Millis};
 use waystation_domain::mailbox::MailboxKey;
 use waystation_domain::principal::{Kind, Principal};
@@ -114,21 +115,22 @@ impl Copies {
         Ok((own != offered && !own.key.is_empty()).then(|| Row::Binding(bound(&name, &own))))
     }
 
-    /// Stores a record if its version is newer. Otherwise returns this cluster's record if it differs.
+    /// Stores a record if it adds something. Otherwise returns this cluster's record if it differs.
     async fn merge_record(&self, from: &ClusterName, offered: SharedRecord) -> Result<Option<Row>, StoreError> {
-        if offered.kind == BLOCK {
+        if offered.kind == SharedKind::Block {
             return match self.records.blocks.check(&offered) {
-                Ok(()) => self.records.merge(&offered).await.map(|()| None),
+                Ok(()) => self.records.merge(&offered).await.map(|_| None),
                 Err(_) => Ok(self.skip()),
             };
         }
         let Some((id, offered)) = check_record(offered, time::now()) else { return Ok(self.skip()) };
+        let Some(kind) = SharedKind::of(&offered.kind) else { return Ok(self.skip()) };
         // The other key's records must not replace those of the key which owns the mailbox in this cluster.
-        if offered.kind != RECOVERY_PROOF && self.is_mailbox_in_conflict(&MailboxKey(id)) {
+        if kind.rules().removal == Removal::WithMailbox && self.is_mailbox_in_conflict(&MailboxKey(id)) {
             return Ok(None);
         }
-        match self.records.fetch_here(&offered.kind, &offered.id).await? {
-            Some(own) if own.version >= offered.version => Ok((own != offered).then_some(Row::Replicated(own))),
+        match self.records.fetch_here(kind, &offered.id).await? {
+            Some(own) if merged(&own, &offered) == own => Ok((own != offered).then_some(Row::Replicated(own))),
             _ => self.records.store_copy(&offered, from).await.map(|()| None),
         }
     }
@@ -158,7 +160,7 @@ fn check_binding(offered: Bound) -> Option<(Principal, Binding)> {
 fn check_record(offered: SharedRecord, now: Millis) -> Option<([u8; 32], SharedRecord)> {
     let mut id = [0; 32];
     hex::decode_to_slice(&offered.id, &mut id).ok()?;
-    let is_valid = COPIED.contains(&offered.kind.as_str())
+    let is_valid = Rules::of(&offered.kind).reach == Reach::Copied
         && offered.tag.is_empty()
         && offered.encoded_len() <= MAX_RECORD_BYTES
         && Epoch(offered.version).time() <= now.plus(MAX_CLOCK_LEAD)
@@ -185,8 +187,12 @@ mod tests {
 
     #[test]
     fn only_records_that_a_client_could_have_made_are_taken() {
-        let good =
-            SharedRecord { kind: RECOVERY_PROOF.into(), id: "ab".repeat(32), expires_ms: 9, ..Default::default() };
+        let good = SharedRecord {
+            kind: SharedKind::RecoveryProof.into(),
+            id: "ab".repeat(32),
+            expires_ms: 9,
+            ..Default::default()
+        };
         let bad = [
             SharedRecord { kind: "peer-watermark".into(), ..good.clone() },
             SharedRecord { id: "ab".into(), ..good.clone() },

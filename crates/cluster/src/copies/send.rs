@@ -8,15 +8,16 @@
 use std::collections::HashSet;
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{BATCH_BYTES, BATCH_ROWS, Copies, NOT_LISTED, RemoteCluster, SPREAD_TIME};
+use super::{Copies, NOT_LISTED, RemoteCluster, SPREAD_TIME};
 use crate::claims::bindings::bound;
+use crate::comparison::batches;
 use crate::convert;
 use crate::copy_queues::CopyQueue;
 use crate::federation_api::{ClusterName, FederationClient};
@@ -29,7 +30,7 @@ use waystation_platform::backoff::Backoff;
 use waystation_store::StoreError;
 
 /// Timeout for a cluster to compare or store some rows.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Backoff for repeating a request that the cluster has not confirmed, and for restarting after a store error.
 pub(super) const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
@@ -54,6 +55,8 @@ pub(super) struct Sender {
     client: Arc<dyn FederationClient>,
     pub cluster: ClusterName,
     pub remote: Arc<RemoteCluster>,
+    /// Whether the current comparison has found rows that the cluster lacked.
+    pub has_repaired: AtomicBool,
     batches: Semaphore,
 }
 
@@ -75,7 +78,8 @@ impl Copies {
         // A different cluster may answer at this address now.
         remote.has_sent_all.store(false, Ordering::Relaxed);
         queue.add_gap();
-        let sender = Sender { copies: self, queue, client, cluster, remote, batches: Semaphore::new(MAX_BATCHES) };
+        let (has_repaired, batches) = (AtomicBool::new(false), Semaphore::new(MAX_BATCHES));
+        let sender = Sender { copies: self, queue, client, cluster, remote, has_repaired, batches };
         let comparisons = async {
             sender.await_own_bindings().await;
             sender.copies.load_progress(&sender.cluster).await?;
@@ -114,7 +118,7 @@ impl Sender {
             self.wait_for_rows(Some(until)).await;
             self.send_waiting().await?;
         }
-        self.send(self.queue.take_old()).await?;
+        self.send_rows(self.queue.take_old()).await?;
         self.send_batch(Vec::new(), false).await?;
         self.send_waiting().await?;
         if self.queue.open_gap().is_some() && self.remote.postponed.fetch_add(1, Ordering::Relaxed) < MAX_POSTPONED {
@@ -164,14 +168,14 @@ impl Sender {
             }
         }
         if !rows.is_empty() {
-            self.send(rows).await?;
+            self.send_rows(rows).await?;
             sleep(BATCH_DELAY).await;
         }
         Ok(())
     }
 
     /// Sends rows, and returns when they are durable in the other cluster.
-    pub async fn send(&self, rows: Vec<Row>) -> Result<(), StoreError> {
+    pub async fn send_rows(&self, rows: Vec<Row>) -> Result<(), StoreError> {
         let sent = stream::iter(batches(rows)).map(|batch| self.send_batch(batch, false));
         sent.buffer_unordered(MAX_BATCHES).try_collect().await
     }
@@ -192,7 +196,7 @@ impl Sender {
         let _permit = self.batches.acquire().await;
         let count = rows.len();
         let rows = rows.into_iter().map(|row| proto::Row { row: Some(row) }).collect();
-        let copied = self.ask(Body::CopyRows(CopyRows { rows, is_complete }), |reply| match reply {
+        let copied = self.ask_until_answered(Body::CopyRows(CopyRows { rows, is_complete }), |reply| match reply {
             reply::Body::RowsCopied(copied) => Some(copied.kept),
             _ => None,
         });
@@ -222,7 +226,7 @@ impl Sender {
     }
 
     /// Repeats a request with backoff until it gets a reply that `expected` accepts.
-    pub async fn ask<T>(&self, request: Body, expected: fn(reply::Body) -> Option<T>) -> T {
+    pub async fn ask_until_answered<T>(&self, request: Body, expected: fn(reply::Body) -> Option<T>) -> T {
         let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
         loop {
             match self.client.ask(&self.cluster, None, request.clone(), TIMEOUT).await.map(expected) {
@@ -248,32 +252,4 @@ impl Sender {
 
 fn name_in(row: &Row) -> Option<Principal> {
     if let Row::Binding(bound) = row { convert::principal_from(bound.principal.as_ref()) } else { None }
-}
-
-/// Splits rows into batches that are bounded by [`BATCH_ROWS`] and [`BATCH_BYTES`].
-fn batches(rows: Vec<Row>) -> Vec<Vec<Row>> {
-    let mut batches: Vec<(usize, Vec<Row>)> = Vec::new();
-    for row in rows {
-        match batches.last_mut().filter(|(bytes, batch)| *bytes < BATCH_BYTES && batch.len() < BATCH_ROWS) {
-            Some((bytes, batch)) => {
-                *bytes += row.encoded_len();
-                batch.push(row);
-            }
-            None => batches.push((row.encoded_len(), vec![row])),
-        }
-    }
-    batches.into_iter().map(|(_, batch)| batch).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_batch_is_bounded_in_rows_and_in_bytes() {
-        let row = |bytes| Row::Replicated(proto::SharedRecord { value: vec![0; bytes].into(), ..Default::default() });
-        let sizes = |rows| batches(rows).iter().map(Vec::len).collect::<Vec<_>>();
-        assert_eq!(sizes(vec![row(1); BATCH_ROWS + 1]), [BATCH_ROWS, 1]);
-        assert_eq!(sizes(vec![row(BATCH_BYTES / 4); 9]), [4, 4, 1]);
-    }
 }

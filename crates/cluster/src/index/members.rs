@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::capabilities::Capability;
 use crate::view::{Member, View};
 use waystation_domain::placement::{self, KeyHash};
 
@@ -20,11 +21,11 @@ impl Members {
         let mut described = Vec::new();
         for Member { run, info, hash, .. } in view.members.values() {
             described.extend([hash.0, run.generation.0].into_iter().flat_map(u64::to_be_bytes));
-            described.extend([info.draining, info.has_index].map(u8::from));
+            described.extend([info.draining, info.has(Capability::Index)].map(u8::from));
             // Such a node owns no names, so the bindings are handed over anew.
             described.extend(info.unwritable.then_some(2));
         }
-        let able = || view.members.values().enumerate().filter(|(_, member)| member.info.has_index);
+        let able = || view.members.values().enumerate().filter(|(_, member)| member.info.has(Capability::Index));
         let all_drain = able().all(|(_, member)| member.info.draining);
         let owners = able().filter(|(_, member)| all_drain || !member.info.draining);
         let owners = owners.map(|(position, member)| (position, member.hash)).collect();

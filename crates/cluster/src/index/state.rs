@@ -16,6 +16,7 @@ use super::outgoing::{Health, Outgoing};
 use super::own::{OwnEntries, SHARDS};
 use super::tables::Tables;
 use super::topic::{Entry, Topics};
+use crate::capabilities::Capability;
 use crate::proto::{IndexReply, IndexUpdate, frame::Body};
 use crate::view::{Member, View};
 use waystation_domain::clock::Millis;
@@ -309,7 +310,7 @@ impl<W> State<W> {
         let mut found = Candidates::default();
         for (position, member) in self.members.others() {
             let is_listed = listed.is_none_or(|listed| listed.contains(&(position as u32)));
-            if !member.info.has_index {
+            if !member.info.has(Capability::Index) {
                 found.older.push(member.run.clone());
             } else if is_listed || !self.is_settled(position, member, topics) {
                 found.nodes.push(member.run.clone());
@@ -339,7 +340,7 @@ impl<W> State<W> {
         self.outgoing = view.members.values().map(|_| None).collect();
         self.set_ready(Topics::HANDED_OVER, false);
         for (position, member) in view.members.values().enumerate() {
-            if position != self.members.me && member.info.has_index {
+            if position != self.members.me && member.info.has(Capability::Index) {
                 self.restart(position, member.run.clone(), io);
             }
         }

@@ -113,6 +113,8 @@ impl Services {
             | Body::BindingQuery(_)
             | Body::BindingsSpread(_)
             | Body::BindingsCompare(_)
+            | Body::CompareRows(_)
+            | Body::CopyRows(_)
             | Body::StoreShared(_)
             | Body::MoveRows(_)
             | Body::AdminQuery(_)
@@ -153,12 +155,7 @@ impl Services {
             | Body::SessionClose(_)
             | Body::SessionSync(_) => Some(&self.vault),
             // The link handles replies itself, and the others travel only between federated clusters.
-            Body::Reply(_)
-            | Body::OwnersQuery(_)
-            | Body::PairingClaim(_)
-            | Body::PairingQuery(_)
-            | Body::CopyRows(_)
-            | Body::CompareRows(_) => None,
+            Body::Reply(_) | Body::OwnersQuery(_) | Body::PairingClaim(_) | Body::PairingQuery(_) => None,
         }
     }
 

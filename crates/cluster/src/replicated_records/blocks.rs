@@ -1,5 +1,5 @@
-//! Distributes *blocks*, by which operators ban a client, to every node. A block is a replicated record that each node
-//! keeps both in its store and in its in-memory [`Blocklist`].
+//! Distributes *blocks*, by which operators ban a client, to every node. A block is a replicated record whose id is
+//! its [`Target`]. Each node keeps it both in its store and in its in-memory [`Blocklist`].
 //!
 //! Each node sends every version that is new to it to all other nodes, and sends all its blocks to a node that joins. A
 //! block therefore gets around a broken link, and reaches a node that was down. Nodes of older releases store blocks
@@ -11,23 +11,21 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
 use aws_lc_rs::hmac;
-use futures::future::{join_all, try_join_all};
+use futures::future::join_all;
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
 use tokio::sync::watch;
 
-use super::{NODE_TIMEOUT, PAGE, Release, ReplicatedRecords};
-use crate::proto::frame::Body;
-use crate::proto::{SharedRecord, StoreShared, StoredBlock};
+use super::{Release, ReplicatedRecords, SharedKind};
+use crate::proto::{SharedRecord, StoredBlock};
+use crate::view::Member;
+use waystation_crypto::identity::ClientId;
 use waystation_domain::clock::{Epoch, MAX_CLOCK_LEAD, Millis};
 use waystation_domain::ids::NodeRun;
 use waystation_domain::principal::Principal;
 use waystation_platform::time;
 use waystation_security::blocklist::{Blocklist, Target};
 use waystation_store::StoreError;
-
-/// The kind of the records. Their id is their [`Target`].
-pub const BLOCK: &str = "block";
 
 /// Most targets that have a record, whether their block is active or has ended.
 pub const MAX_BLOCKS: usize = 20_000;
@@ -90,7 +88,7 @@ impl Blocks {
         let before = known.get(&target).map(|(_, record)| record.version);
         let expires = if before.is_some() { end(block).max(now).plus(TOMBSTONE_LIFETIME) } else { end(block) };
         (before.is_some() || known.len() < MAX_BLOCKS).then(|| SharedRecord {
-            kind: BLOCK.to_owned(),
+            kind: SharedKind::Block.into(),
             id: target.to_string(),
             tag: String::new(),
             value: block.encode_to_vec().into(),
@@ -106,7 +104,7 @@ impl Blocks {
     /// Why it is refused, in words for that cluster's operator.
     pub fn check(&self, record: &SharedRecord) -> Result<(), &'static str> {
         const MALFORMED: &str = "the record is malformed";
-        if record.kind != BLOCK || !record.tag.is_empty() || record.encoded_len() > MAX_RECORD_BYTES {
+        if record.kind != SharedKind::Block || !record.tag.is_empty() || record.encoded_len() > MAX_RECORD_BYTES {
             return Err(MALFORMED);
         }
         if Epoch(record.version).time() > time::now().plus(MAX_CLOCK_LEAD) {
@@ -125,12 +123,16 @@ impl Blocks {
     /// Puts a record into effect if it is a newer version of a block or a release, and returns whether it is. This
     /// works even if the store does not.
     pub(super) fn note(&self, record: &SharedRecord) -> bool {
-        if record.kind == BLOCK
+        if record.kind == SharedKind::Block
             && record.expires_ms > time::now().0
             && let Some(target) = Target::parse(&record.id)
             && let Ok(block) = StoredBlock::decode(record.value.clone())
         {
-            let enforce = || self.list.set(target, UNIX_EPOCH + Duration::from_millis(end(&block).0));
+            let key = ClientId::from_peer_id(&block.name).filter(|_| block.kind == "key");
+            let enforce = || {
+                self.list.set(target, UNIX_EPOCH + Duration::from_millis(end(&block).0));
+                key.iter().for_each(|key| self.list.extend_to_key(target, &key.0));
+            };
             return self.insert(&mut self.known.lock(), target, record, enforce);
         }
         Release::of(record).is_some_and(|release| self.insert(&mut self.releases.write(), release.name, record, || ()))
@@ -167,7 +169,7 @@ impl ReplicatedRecords {
     /// # Errors
     /// When the store fails.
     pub async fn load_blocks(&self) -> Result<(), StoreError> {
-        self.for_each_here(BLOCK, |record| _ = self.blocks.note(&record)).await
+        self.for_each_here(SharedKind::Block, |record| _ = self.blocks.note(&record)).await
     }
 
     /// Keeps sending each other node the blocks that it has not confirmed, and never returns. Unless `is_loaded` is
@@ -181,7 +183,7 @@ impl ReplicatedRecords {
             let (view, last) = (views.borrow_and_update().clone(), *changes.borrow_and_update());
             let sent = view.others().map(|node| {
                 let before = confirmed.get(&node.run).copied().unwrap_or(0);
-                async move { (node.run.clone(), if self.send_blocks(&node.run, before).await { last } else { before }) }
+                async move { (node.run.clone(), if self.send_blocks(node, before).await { last } else { before }) }
             });
             confirmed = join_all(sent).await.into_iter().collect();
             let is_behind = !is_loaded || confirmed.values().any(|number| *number < last);
@@ -194,16 +196,10 @@ impl ReplicatedRecords {
     }
 
     /// Sends a node all changes with a sequence number above `after`. Returns whether the node has confirmed them all.
-    async fn send_blocks(&self, to: &NodeRun, after: u64) -> bool {
+    async fn send_blocks(&self, to: &Member, after: u64) -> bool {
         let mut newer = self.blocks.releases_after(after);
         newer.extend(self.blocks.known.lock().values().filter(|(at, _)| *at > after).map(|(_, block)| block.clone()));
-        for page in newer.chunks(PAGE) {
-            let bodies = page.iter().map(|record| Body::StoreShared(StoreShared { record: Some(record.clone()) }));
-            if try_join_all(bodies.map(|body| self.links.ask(to, body, NODE_TIMEOUT))).await.is_err() {
-                return false;
-            }
-        }
-        true
+        self.send_records(to, newer).await.is_ok()
     }
 }
 

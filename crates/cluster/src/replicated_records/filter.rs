@@ -19,20 +19,15 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::Notify;
 
-use super::{NODE_TIMEOUT, PAGE, ReplicatedRecords, decode, row};
+use super::{NODE_TIMEOUT, ReplicatedRecords, SharedKind, decode};
+use crate::capabilities::Capability;
 use crate::proto::{PushSlots, RefusedSenders, SharedRecord, frame::Body};
 use crate::view::{Member, View};
 use waystation_domain::digest;
 use waystation_domain::ids::NodeRun;
 use waystation_domain::mailbox::MailboxKey;
 use waystation_observe::log_limiter;
-use waystation_store::StoreError;
-
-/// The kind of the records that are push subscriptions. Their id is the key of the mailbox in hexadecimal.
-pub const SUBSCRIPTION: &str = "web-push";
-
-/// The kind of the records that list the senders whom a mailbox refuses. They have the same ids.
-pub const REFUSED_SENDERS: &str = "refused";
+use waystation_store::{MAX_PAGE_RECORDS, StoreError};
 
 /// The gossip key by which a node announces that it sends pushes.
 pub const PUSHES: &str = "web_push";
@@ -108,9 +103,9 @@ impl Filter {
         if record.value.is_empty() || hex::decode_to_slice(&record.id, &mut key).is_err() {
             return;
         }
-        if record.kind == SUBSCRIPTION {
+        if record.kind == SharedKind::Subscription {
             self.list(slot_of(MailboxKey(key)));
-        } else if record.kind == REFUSED_SENDERS {
+        } else if record.kind == SharedKind::RefusedSenders {
             let refused = RefusedSenders::decode(record.value.clone()).unwrap_or_default().senders;
             refused.iter().flat_map(|each| slots_of(MailboxKey(key), &each.sender)).for_each(|slot| self.list(slot));
         }
@@ -161,7 +156,7 @@ impl ReplicatedRecords {
 
     /// Sends the slots of a new refusal to all nodes at once, so that even the very next blob is refused.
     pub async fn announce_refusal(&self, mailbox: MailboxKey, sender: &[u8]) {
-        self.announce_slots(slots_of(mailbox, sender).into(), |node| node.info.refuses_senders).await;
+        self.announce_slots(slots_of(mailbox, sender).into(), |node| node.info.has(Capability::RefusesSenders)).await;
     }
 
     async fn announce_slots(&self, slots: Vec<u32>, needs_them: fn(&&Member) -> bool) {
@@ -225,9 +220,9 @@ impl ReplicatedRecords {
     }
 
     async fn read_list(&self) -> Result<(), StoreError> {
-        for kind in [REFUSED_SENDERS, SUBSCRIPTION] {
+        for kind in [SharedKind::RefusedSenders, SharedKind::Subscription] {
             let mut after = None;
-            while let Some(page) = self.records.next_page(&row(kind, ""), &mut after, PAGE).await? {
+            while let Some(page) = self.records.next_page(&kind.prefix(), &mut after, MAX_PAGE_RECORDS).await? {
                 page.iter().filter_map(|(_, row)| decode(row)).for_each(|record| self.filter.note(&record));
             }
             self.filter.state.lock().has_own_refusals = true;
@@ -242,7 +237,8 @@ impl ReplicatedRecords {
     async fn send_round(&self, view: &View, confirmed: &mut HashMap<NodeRun, Option<usize>>) -> bool {
         // Only a node that pushes needs to know that a list is empty.
         let is_empty = self.filter.state.lock().own_list.is_empty();
-        let receivers = view.others().filter(|node| pushes(node) || (node.info.refuses_senders && !is_empty));
+        let receivers =
+            view.others().filter(|node| pushes(node) || (node.info.has(Capability::RefusesSenders) && !is_empty));
         let counts = receivers.map(|node| (node.run.clone(), confirmed.remove(&node.run).flatten()));
         *confirmed = counts.collect();
         let sent = join_all(confirmed.iter_mut().map(|(node, count)| self.send_list(node, count))).await;

@@ -9,7 +9,8 @@ use aws_lc_rs::hmac;
 use bytes::Bytes;
 use prost::Message;
 
-use super::blocks::{BLOCK, Blocks, FOR_EVER};
+use super::SharedKind;
+use super::blocks::{Blocks, FOR_EVER};
 use crate::convert;
 use crate::proto::{SharedRecord, StoredRelease};
 use waystation_domain::clock::Epoch;
@@ -37,7 +38,7 @@ impl Release {
     /// Decodes a record; `None` if it is no release.
     #[must_use]
     pub fn of(record: &SharedRecord) -> Option<Self> {
-        let is_release = record.kind == BLOCK && record.id.starts_with(ID_PREFIX);
+        let is_release = record.kind == SharedKind::Block && record.id.starts_with(ID_PREFIX);
         let terms = StoredRelease::decode(is_release.then(|| record.value.clone())?).ok()?;
         Some(Self { name: convert::principal_from(terms.principal.as_ref())?, at: Epoch(record.version), terms })
     }
@@ -82,7 +83,8 @@ impl Blocks {
     pub(crate) fn release_record(&self, Release { name, at, mut terms }: Release) -> Option<SharedRecord> {
         let id = format!("{ID_PREFIX}{}", hex::encode(digest(&[&[name.kind.byte()], name.name.as_bytes()])));
         let expires_ms = at.time().plus(FOR_EVER).0;
-        let record = SharedRecord { kind: BLOCK.to_owned(), id, version: at.0, expires_ms, ..SharedRecord::default() };
+        let record =
+            SharedRecord { kind: SharedKind::Block.into(), id, version: at.0, expires_ms, ..SharedRecord::default() };
         terms.principal = Some(convert::principal(&name));
         if let Some(key) = self.operator_key.get() {
             terms.mac = Bytes::copy_from_slice(hmac::sign(key, &signed(&record, &terms)).as_ref());

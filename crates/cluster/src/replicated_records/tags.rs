@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{PAGE, ReplicatedRecords, TAG_PREFIX, tag_prefix};
+use super::{PAGE, ReplicatedRecords, SharedKind, TAG_PREFIX, tag_prefix};
 use crate::index::Topic;
 use waystation_domain::ids::NodeRun;
 use waystation_domain::placement::KeyHash;
@@ -17,7 +17,11 @@ const RETRY: Duration = Duration::from_secs(1);
 
 impl ReplicatedRecords {
     /// The other nodes that may have records of that kind and tag in a store of their own.
-    pub async fn nodes_with_tag(&self, kind: &str, tag: &str) -> Vec<NodeRun> {
+    pub async fn nodes_with_tag(&self, kind: SharedKind, tag: &str) -> Vec<NodeRun> {
+        self.nodes_listed(kind.name(), tag).await
+    }
+
+    pub(super) async fn nodes_listed(&self, kind: &str, tag: &str) -> Vec<NodeRun> {
         if self.view.borrow().other_stores().next().is_none() {
             return Vec::new();
         }

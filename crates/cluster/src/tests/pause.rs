@@ -6,7 +6,6 @@ use futures::poll;
 
 use super::*;
 use crate::claims::ClaimError;
-use crate::proto::StoreShared;
 use waystation_platform::time;
 
 #[tokio::test]
@@ -17,7 +16,7 @@ async fn names_and_records_are_in_doubt_until_a_paused_node_sees_all_others_agai
     for seen in [a.view(&[&b]), a.view(&[])] {
         a.views.send_replace(seen);
         assert_eq!(a.cluster.claims.is_owned(&Principal::vault("v")).await, Err(ClaimError::Unavailable));
-        assert_eq!(a.cluster.records.fetch_from_all("kind", "id").await.unwrap(), (None, false));
+        assert_eq!(a.cluster.records.fetch_from_all(KIND, "id").await.unwrap(), (None, false));
     }
 }
 
@@ -36,8 +35,8 @@ async fn paused() -> ([Node; 2], Arc<MemoryRecords>) {
 #[tokio::test]
 async fn a_record_is_looked_up_again_when_a_paused_node_sees_the_others_again() {
     let ([a, b], _) = paused().await;
-    b.cluster.records.clone().answer_store(StoreShared { record: Some(record("id")) }).await;
-    let mut fetched = pin!(a.cluster.records.fetch("kind", "id"));
+    b.cluster.records.merge(&record("id")).await.unwrap();
+    let mut fetched = pin!(a.cluster.records.fetch(KIND, "id"));
     assert!(poll!(&mut fetched).is_pending(), "it would be replaced as if it did not exist");
     a.views.send_replace(a.view(&[&b]));
     assert_eq!(fetched.await.unwrap(), Some(record("id")));
@@ -46,11 +45,11 @@ async fn a_record_is_looked_up_again_when_a_paused_node_sees_the_others_again() 
 #[tokio::test]
 async fn a_record_that_was_found_after_a_pause_is_not_forgotten_at_the_next_attempt() {
     let ([a, b], records) = paused().await;
-    a.cluster.records.clone().answer_store(StoreShared { record: Some(record("id")) }).await;
-    let mut fetched = pin!(a.cluster.records.fetch("kind", "id"));
+    a.cluster.records.merge(&record("id")).await.unwrap();
+    let mut fetched = pin!(a.cluster.records.fetch(KIND, "id"));
     assert!(poll!(&mut fetched).is_pending(), "the other node may have a newer version");
     // From here on nobody has it, as if the node that has answered were gone.
-    records.delete(Bytes::from_static(b"shared/kind/id"), time::now()).await.unwrap();
+    records.delete(Bytes::from_static(b"shared/web-push/id"), time::now()).await.unwrap();
     a.views.send_replace(a.view(&[&b]));
     assert_eq!(fetched.await.unwrap(), Some(record("id")));
 }

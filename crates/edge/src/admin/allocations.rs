@@ -2,11 +2,12 @@
 
 use tonic::Status;
 
-use super::client::user_hash;
+use super::client::{key_in, user_hash};
 use super::proto::end_allocations_request::Which;
 use super::proto::{self, Allocation, EndAllocationsRequest, ListAllocationsRequest, ListAllocationsResponse};
 use super::service::Service;
 use super::sessions::page_size;
+use waystation_crypto::identity::ClientId;
 use waystation_turn::{AllocationInfo, Selector, Transport, TurnServer, Unresponsive};
 
 /// Returns the allocations that a request selects.
@@ -62,9 +63,15 @@ impl Service {
         Ok(ListAllocationsResponse { allocations, next_page_token })
     }
 
-    /// Ends allocations, and returns how many.
+    /// Ends allocations, and returns how many. A key and its peer id are one user.
     pub(super) async fn end_selected(&self, selector: &Selector) -> Result<u32, Status> {
-        match self.turn()?.end(selector).await.map_err(aborted)? {
+        let (turn, mut ended) = (self.turn()?, 0);
+        let key = if let Selector::User(user) = selector { key_in(user).map(ClientId) } else { None };
+        let names = key.into_iter().flat_map(|key| [key.to_string(), key.peer_id()]).map(Selector::User);
+        for selector in names.filter(|other| other != selector).chain([selector.clone()]) {
+            ended += turn.end(&selector).await.map_err(aborted)?;
+        }
+        match ended {
             0 => Err(Status::not_found("there is no such allocation at this node")),
             ended => Ok(u32::try_from(ended).unwrap_or(u32::MAX)),
         }

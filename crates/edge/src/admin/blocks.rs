@@ -45,12 +45,12 @@ impl Service {
         Ok(BlockResponse { block: Some(info(client.target, block, true)), failures })
     }
 
-    /// Lifts all blocks whose target has the same hash as `target`, because an address may have been blocked both as a
-    /// network and by its hash. Returns the nodes that have not confirmed the change.
-    pub(super) async fn lift_block(&self, target: Target) -> Result<Vec<NodeFailure>, Status> {
-        let (hash, mut failures) = (hash_of(target), None);
+    /// Lifts all blocks of a client. An address may have been blocked both as a network and by its hash, and a key
+    /// also as a peer id. Returns the nodes that have not confirmed the change.
+    pub(super) async fn lift_block(&self, client: &Client) -> Result<Vec<NodeFailure>, Status> {
+        let (hashes, mut failures) = (Vec::from_iter(client.targets().into_iter().map(hash_of)), None);
         for (target, _) in self.parts.cluster.records.blocks.all() {
-            if hash_of(target) == hash {
+            if hashes.contains(&hash_of(target)) {
                 failures = Some(
                     self.replace_block(target, &StoredBlock { until_ms: Some(0), ..StoredBlock::default() }).await?,
                 );
@@ -58,7 +58,8 @@ impl Service {
         }
         // Blocks did not cross regions up to release 0.3.0, so scripts repeat the command in each of them.
         let cluster = &self.parts.cluster;
-        if cluster.federation.is_federated() && cluster.records.blocks.knows(|target| hash_of(target) == hash) {
+        if cluster.federation.is_federated() && cluster.records.blocks.knows(|target| hashes.contains(&hash_of(target)))
+        {
             return Ok(failures.unwrap_or_default());
         }
         failures.ok_or_else(|| Status::not_found("there is no such block: see `waystation admin blocks --reveal-ids`"))

@@ -10,6 +10,7 @@ use multiaddr::PeerId;
 use tonic::Status;
 
 use crate::auth::policy::MAX_SUBJECT_BYTES;
+use waystation_crypto::identity::ClientId;
 use waystation_domain::mailbox::SenderKey;
 use waystation_domain::spelling::unquoted;
 use waystation_security::blocklist::Target;
@@ -67,6 +68,16 @@ impl Client {
         Some(Self { target: Target::Digest(digest), kind, name: name.to_owned() })
     }
 
+    /// The targets under which this client can be blocked. A key has two, because a peer id is a spelling of it.
+    pub fn targets(&self) -> Vec<Target> {
+        let Some(key) = self.key() else { return vec![self.target] };
+        [DigestKey::of_key(&key), DigestKey::of_subject(&ClientId(key).peer_id())].map(Target::Digest).into()
+    }
+
+    fn key(&self) -> Option<[u8; 32]> {
+        key_in(&self.name).filter(|_| self.kind == "key")
+    }
+
     /// The key under which the store accounts for this client's blobs. Fails for a network of several addresses.
     pub fn sender(&self) -> Result<SenderKey, Status> {
         let several = || {
@@ -74,7 +85,8 @@ impl Client {
                 "blobs are not stored by network: name one address, or a sender that `senders` lists",
             )
         };
-        digest_of(self.target).map(|digest| SenderKey(digest.0)).ok_or_else(several)
+        let digest = self.key().map(|key| DigestKey::of_key(&key)).or(digest_of(self.target));
+        digest.map(|digest| SenderKey(digest.0)).ok_or_else(several)
     }
 }
 
@@ -88,6 +100,13 @@ pub(super) fn hash_of(target: Target) -> String {
 #[must_use]
 pub fn user_hash(id: &str) -> String {
     hex::encode(public_key(tidy(id)).map_or_else(|| DigestKey::of_subject(tidy(id)), |key| DigestKey::of_key(&key)).0)
+}
+
+/// Describes a user for the audit trail. A peer id comes with the hash of its key, which finds the user in either
+/// spelling.
+pub(super) fn describe_user(id: &str) -> String {
+    let of_key = ClientId::from_peer_id(tidy(id)).map(|key| format!(" with key {}", user_hash(&key.to_string())));
+    user_hash(id) + &of_key.unwrap_or_default()
 }
 
 /// The digest of a target that stands for one client, or `None` for a larger network.
@@ -104,8 +123,18 @@ pub(super) fn tidy(text: &str) -> &str {
     unquoted(text.trim_start_matches('\u{feff}').trim())
 }
 
+/// Parses a public key in any spelling, which includes the libp2p peer id of an Ed25519 key.
+pub(super) fn key_in(text: &str) -> Option<[u8; 32]> {
+    public_key(text).or_else(|| ClientId::from_peer_id(text).map(|key| key.0))
+}
+
+/// Returns the id of the mailbox that an operator means. That of a peer is its key in hex.
+pub(super) fn mailbox_id(text: &str) -> String {
+    ClientId::from_peer_id(tidy(text)).map_or_else(|| text.to_owned(), |key| key.to_string())
+}
+
 /// Parses a public key in hex, as mailbox clients write it, or in base64, as vaults do.
-pub(super) fn public_key(text: &str) -> Option<[u8; 32]> {
+fn public_key(text: &str) -> Option<[u8; 32]> {
     hex::decode(text).ok().or_else(|| STANDARD_NO_PAD.decode(text.strip_suffix('=')?).ok())?.try_into().ok()
 }
 

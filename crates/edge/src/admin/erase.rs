@@ -1,12 +1,12 @@
 //! Implements `waystation admin erase`, which deletes a user's blobs and records in every store and federated cluster.
-//! The user is given by a public key in hex or Base64, or by the id of a mailbox. The mailbox service does the work,
-//! and this module lists the nodes that have not confirmed it in the response.
+//! The user is given by a public key in hex or Base64, by a peer id, or by the id of a mailbox. The mailbox service does
+//! the work, and this module lists the nodes that have not confirmed it in the response.
 
 use std::collections::BTreeSet;
 
 use tonic::Status;
 
-use super::client::{public_key, tidy};
+use super::client::{key_in, tidy};
 use super::proto::{EraseResponse, NodeFailure};
 use super::service::Service;
 use waystation_mailbox::MAX_NAME_BYTES;
@@ -19,7 +19,7 @@ impl Service {
         }
         // Erase a key in lower-case hex, as clients write it, and also as typed. The relay compares the ids of
         // mailboxes as text, so a sender may have filled a second mailbox under the other spelling.
-        let key = public_key(id);
+        let key = key_in(id);
         // A key stands for all names that are bound to it, which a new or restored region does not know yet.
         let cluster = &self.parts.cluster;
         if key.is_some() && cluster.federation.is_federated() && cluster.claims.is_new().await {

@@ -14,6 +14,7 @@ use super::proto::{
     ListMetricsResponse, ListSessionsRequest, NodeFailure, NodeMetrics,
 };
 use super::service::Service;
+use waystation_cluster::capabilities::Capability;
 use waystation_cluster::links::{AdminHandler, AskError};
 use waystation_cluster::proto::admin_query::Request;
 use waystation_cluster::proto::{AdminQuery, frame::Body, reply};
@@ -36,7 +37,8 @@ impl Service {
     pub(super) async fn metrics_of_all(&self, request: &ListMetricsRequest) -> ListMetricsResponse {
         let cluster = &self.parts.cluster;
         let view = cluster.nodes();
-        let (asked, older): (Vec<_>, Vec<_>) = view.others().partition(|member| member.info.answers_admin);
+        let (asked, older): (Vec<_>, Vec<_>) =
+            view.others().partition(|member| member.info.has(Capability::AnswersAdmin));
         let mut response = ListMetricsResponse {
             nodes: vec![self.own_metrics(request)],
             silent_nodes: Vec::new(),
@@ -64,7 +66,7 @@ impl Service {
         if member.run == view.me {
             return Ok(self.own_description().await);
         }
-        if !member.info.answers_admin {
+        if !member.info.has(Capability::AnswersAdmin) {
             return Err(Status::failed_precondition("that node runs an earlier release: call its own admin port"));
         }
         let answer = cluster.links.ask(&member.run, query(Request::DescribeNode, request), DESCRIPTION_TIMEOUT).await;
@@ -84,7 +86,7 @@ impl Service {
                 .await
                 .map(|answer| reply::Body::AdminAnswer(answer.into()))
                 .map_err(|error| AskError::Failed(error.to_string()))
-        } else if node.info.answers_admin {
+        } else if node.info.has(Capability::AnswersAdmin) {
             cluster.links.ask(&node.run, query(kind, request), QUERY_TIMEOUT).await
         } else {
             Err(AskError::Failed(UNKNOWN_QUERY.to_owned()))
@@ -128,7 +130,7 @@ impl Service {
                 Request::ListSenders(request) => self.own_senders(&Message::decode(request)?).await.encode_to_vec(),
                 Request::PurgeSender(step) => self.purge_step(Message::decode(step)?).await?.encode_to_vec(),
                 Request::Block(record) | Request::Release(record) => {
-                    self.parts.cluster.records.merge(&Message::decode(record)?).await.map(|()| Vec::new())?
+                    self.parts.cluster.records.merge(&Message::decode(record)?).await.map(|_| Vec::new())?
                 }
                 Request::ReloadConfig(_) => {
                     self.parts.settings.reload().await.map_err(anyhow::Error::msg)?.encode_to_vec()

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use tonic::Status;
 
-use super::client::{public_key, tidy};
+use super::client::{key_in, mailbox_id, tidy};
 use super::proto::{ReleaseNameRequest, ReleaseNameResponse};
 use super::service::Service;
 use waystation_cluster::claims::bindings::Binding;
@@ -17,9 +17,9 @@ use waystation_mailbox::MAX_NAME_BYTES;
 impl Service {
     pub(super) async fn release(&self, request: &ReleaseNameRequest) -> Result<ReleaseNameResponse, Status> {
         let (kind, name, owner) = self.find_name(&request.name, &request.kind).await?;
-        let next_key = match public_key(tidy(&request.to)) {
+        let next_key = match key_in(tidy(&request.to)) {
             None if request.to.is_empty() => self.rival_key(&name, &owner.key).await?,
-            None => return Err(Status::invalid_argument("give the next public key in hex or base64")),
+            None => return Err(Status::invalid_argument("give the next public key in hex, in base64 or as a peer id")),
             Some(_) if kind == "mailbox" => return Err(Status::invalid_argument("no other key can own a mailbox id")),
             Some(key) => Bytes::copy_from_slice(&key),
         };
@@ -36,7 +36,7 @@ impl Service {
         }
         let (cluster, mut found) = (&self.parts.cluster, Vec::new());
         let mut names = vec![("vault", Principal::vault(text)), ("token", Principal::mailbox_token(text))];
-        names.extend(public_key(text).map(|_| ("mailbox", Principal::mailbox_client(text))));
+        names.extend(key_in(text).map(|_| ("mailbox", Principal::mailbox_client(&mailbox_id(text)))));
         for (kind, name) in names.into_iter().filter(|(kind, _)| wanted.is_empty() || wanted == *kind) {
             let owner = cluster.claims.binding_here(&name).await.map_err(|error| Status::aborted(error.to_string()))?;
             let owner = owner.or_else(|| cluster.records.blocks.release(&name).map(|_| Binding::default()));

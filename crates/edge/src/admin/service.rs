@@ -9,7 +9,7 @@ use tonic::{Request, Response, Status};
 
 use super::auth::Caller;
 use super::backups::check_name;
-use super::client::{Client, hash_of, user_hash};
+use super::client::{Client, describe_user, hash_of};
 use super::clusters::parse_url;
 use super::gate::Role::{self, Operator, Reader};
 use super::gate::{MAX_RECORDED_CALLS, OnHangUp};
@@ -195,7 +195,7 @@ calls! { |this, caller, request|
 
     #[Unblock, change(client_hash(&request.target)), failures]
     async fn unblock(UnblockRequest) -> UnblockResponse {
-        Ok(UnblockResponse { failures: this.lift_block(Client::parse(&request.target)?.target).await? })
+        Ok(UnblockResponse { failures: this.lift_block(&Client::parse(&request.target)?).await? })
     }
 
     #[ListBlocks, list(request.reveal_ids)]
@@ -203,10 +203,10 @@ calls! { |this, caller, request|
         Ok(ListBlocksResponse { blocks: this.blocks(request.reveal_ids) })
     }
 
-    #[Erase, Operator(user_hash(&request.id)), failures]
+    #[Erase, Operator(describe_user(&request.id)), failures]
     async fn erase(EraseRequest) -> EraseResponse { this.erase_user(&request.id).await }
 
-    #[ReleaseName, Operator(user_hash(&request.name)), failures]
+    #[ReleaseName, Operator(describe_user(&request.name)), failures]
     async fn release_name(ReleaseNameRequest) -> ReleaseNameResponse { this.release(&request).await }
 
     #[Drain, Operator(this.describe_drain(&request))]

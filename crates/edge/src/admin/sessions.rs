@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tonic::Status;
 
-use super::client::user_hash;
+use super::client::{describe_user, mailbox_id, user_hash};
 use super::names::label;
 use super::proto::purge_mailbox_request::Mailbox as Purged;
 use super::proto::{
@@ -208,7 +208,7 @@ pub(super) fn mailbox(request: &proto::PurgeMailboxRequest) -> Result<(MailboxKe
         Some(Purged::RoutingId(id)) if !(1..=MAX_NAME_BYTES).contains(&id.len()) => {
             return Err(Status::invalid_argument(format!("routing_id must have 1 to {MAX_NAME_BYTES} bytes")));
         }
-        Some(Purged::RoutingId(id)) => (MailboxKey::blobs(id), format!(" of {}", user_hash(id))),
+        Some(Purged::RoutingId(id)) => (MailboxKey::blobs(&mailbox_id(id)), format!(" of {}", describe_user(id))),
         Some(Purged::Hash(hash)) => (mailbox_hashed(hash)?, String::new()),
         None => return Err(Status::invalid_argument("name a mailbox, by its routing_id or its hash")),
     };

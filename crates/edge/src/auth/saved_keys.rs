@@ -9,14 +9,12 @@ use anyhow::Context;
 use http::Uri;
 
 use waystation_cluster::proto::SharedRecord;
-use waystation_cluster::replicated_records::ReplicatedRecords;
+use waystation_cluster::replicated_records::{ReplicatedRecords, SharedKind};
 use waystation_domain::clock::Millis;
 use waystation_domain::digest;
 use waystation_platform::time;
 use waystation_security::jwk_set::JwkSet;
 use waystation_security::seal::{Opened, Seal};
-
-const KIND: &str = "jwk-set";
 
 /// How long a saved set is valid, so that an old backup does not bring withdrawn keys back.
 const LIFETIME: Duration = Duration::from_secs(30 * 86_400);
@@ -42,8 +40,10 @@ impl SavedKeys {
 
     /// Returns the newest set that any node has saved for this URL, and the time of its fetch.
     pub(super) async fn load(&self, url: &Uri) -> Option<(JwkSet, Millis)> {
-        let (record, _) =
-            tokio::time::timeout(TIMEOUT, self.records.fetch_from_all(KIND, &id(url))).await.ok()?.ok()?;
+        let (record, _) = tokio::time::timeout(TIMEOUT, self.records.fetch_from_all(SharedKind::JwkSet, &id(url)))
+            .await
+            .ok()?
+            .ok()?;
         let record = record?;
         Some((JwkSet::parse(&self.open(&record)?.plain).ok()?, Millis(record.version)))
     }
@@ -56,20 +56,20 @@ impl SavedKeys {
     /// Writes the set to all stores, unless this node's store has a recent record with the same content that is sealed
     /// with the current cluster secret.
     async fn write(&self, id: String, json: Vec<u8>) -> anyhow::Result<()> {
-        let (known, now) = (self.records.fetch_here(KIND, &id).await?.unwrap_or_default(), time::now());
+        let (known, now) = (self.records.fetch_here(SharedKind::JwkSet, &id).await?.unwrap_or_default(), time::now());
         let is_saved = self.open(&known).is_some_and(|opened| opened.plain == json && !opened.is_stale);
         if is_saved && now.since(Millis(known.version)) < RENEWAL {
             return Ok(());
         }
         let record = SharedRecord {
-            kind: KIND.to_owned(),
+            kind: SharedKind::JwkSet.into(),
             value: self.seal.seal(&id, json).context("the set cannot be sealed")?.into(),
             id,
             tag: String::new(),
             version: now.0.max(known.version.saturating_add(1)),
             expires_ms: now.plus(LIFETIME).0,
         };
-        Ok(self.records.store_at_all(record).await?)
+        Ok(self.records.store(record).await?)
     }
 
     fn open(&self, record: &SharedRecord) -> Option<Opened> {
@@ -78,5 +78,5 @@ impl SavedKeys {
 }
 
 fn id(url: &Uri) -> String {
-    hex::encode(digest(&[KIND.as_bytes(), url.to_string().as_bytes()]))
+    hex::encode(digest(&[SharedKind::JwkSet.name().as_bytes(), url.to_string().as_bytes()]))
 }

@@ -4,6 +4,7 @@
 mod fan_out;
 mod forward;
 mod pauses;
+mod retries;
 mod tombstone_quota;
 mod tombstones;
 mod unreachable;

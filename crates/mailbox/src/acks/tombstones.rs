@@ -1,5 +1,6 @@
 //! Looks up in all stores whether messages are acknowledged or purged, and where copies of the others are stored.
-//! Writes tombstones for copies on nodes that cannot be reached.
+//! Writes tombstones for copies on nodes that cannot be reached. Such a tombstone is a replicated record whose tag is
+//! the mailbox, and whose value is the [author](crate::author) of the acknowledgment, if it has one.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -15,15 +16,13 @@ use super::fan_out::RetryPolicy;
 use crate::nodes::{Remote, convert};
 use waystation_cluster::index::Topic;
 use waystation_cluster::proto::{MailAuthor, MailDone, MailKnown, SharedRecord, frame::Body, reply};
+use waystation_cluster::purges::Subject;
+use waystation_cluster::replicated_records::SharedKind;
 use waystation_cluster::stall::Stalled;
 use waystation_domain::ids::{NodeRun, StoreId};
 use waystation_domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
 use waystation_platform::time;
 use waystation_store::{MessageState, StoreError};
-
-/// Kind of the replicated records that serve as tombstones. Their tag is the mailbox, and their value the
-/// [author](crate::author) of the acknowledgment, if it has one.
-const KIND: &str = "mail-done";
 
 /// Retry policy for look-ups. It outlasts the removal of a killed node from the view, and the time that a restarted
 /// node needs for its links on a busy machine.
@@ -41,6 +40,8 @@ pub struct KnownMessages {
     pub acknowledged: HashSet<MessageKey>,
     /// Positions of stored copies of the others, by store; `None` is that of this node.
     pub copies: Vec<(Option<StoreId>, BlobPosition)>,
+    /// Whether a live node may know a purge of these messages, and has not told this one yet.
+    pub may_be_purged: bool,
 }
 
 impl From<KnownMessages> for MailDone {
@@ -53,23 +54,29 @@ impl From<KnownMessages> for MailDone {
 }
 
 impl Acks {
-    /// Looks up messages in all stores. On return, this node has also applied the purges that the nodes that answered
-    /// knew.
-    pub async fn look_up(&self, mailbox: MailboxKey, messages: Vec<MessageKey>) -> Result<KnownMessages, StoreError> {
+    /// Looks up messages in all stores, after this node has [learnt](crate::purges::Purges::learn) what it has missed
+    /// of the purges of `subjects`.
+    pub async fn look_up(
+        &self,
+        mailbox: MailboxKey,
+        messages: Vec<MessageKey>,
+        subjects: &[Subject<'_>],
+    ) -> Result<KnownMessages, StoreError> {
         // A node that knows an acknowledgment may not answer again when the look-up is repeated.
         let acknowledged = Mutex::new(HashSet::new());
         let look_up = || async {
             let known = self.look_up_elsewhere(mailbox, &messages).await;
             acknowledged.lock().extend(known.acknowledged);
-            known.copies
+            // This comes second, because the replies may have arrived on new streams.
+            (known.copies, !self.purges.learn(subjects).await)
         };
         // Nodes that are missing from the view are not asked, so after a pause no result is certain.
-        let mut copies = self.retry_after_pause(look_up, |_| false).await;
+        let (mut copies, may_be_purged) = self.retry_after_pause(look_up, |_| false).await;
         let here = self.context.cluster.unless_stalled(self.look_up_here(mailbox, messages)).await;
         let here = here.unwrap_or_else(|_| Ok(KnownMessages::default()))?;
         acknowledged.lock().extend(here.acknowledged);
         copies.extend(here.copies);
-        Ok(KnownMessages { acknowledged: acknowledged.into_inner(), copies })
+        Ok(KnownMessages { acknowledged: acknowledged.into_inner(), copies, may_be_purged })
     }
 
     /// Looks up messages in the other stores. A copy may be delivered twice if a live node or its database does not
@@ -99,7 +106,7 @@ impl Acks {
         known
     }
 
-    /// The other stores that may have blobs or tombstones of a mailbox, or purges that this node lacks.
+    /// The other stores that may have blobs or tombstones of a mailbox.
     async fn stores_that_know(&self, mailbox: MailboxKey) -> Vec<StoreId> {
         let cluster = &self.context.cluster;
         let tag = hex::encode(mailbox.0);
@@ -108,10 +115,9 @@ impl Acks {
         }
         let (mut nodes, tagged) = tokio::join!(
             cluster.index.nodes_with(Topic::Blobs | Topic::Tombstones, mailbox.into()),
-            cluster.records.nodes_with_tag(KIND, &tag)
+            cluster.records.nodes_with_tag(SharedKind::Tombstone, &tag)
         );
         nodes.extend(tagged);
-        nodes.extend(self.nodes.others().into_iter().filter(|run| !self.nodes.pending.has_received_purges_of(run)));
         cluster.nodes().other_stores_of(&nodes).map(|member| member.store.clone()).collect()
     }
 
@@ -122,7 +128,7 @@ impl Acks {
     ) -> Result<KnownMessages, StoreError> {
         let shared = &self.context.cluster.records;
         let states = self.store.blobs.message_states(mailbox, messages.clone(), self.context.moment()).await?;
-        let has_replicated = shared.count_tagged_here(KIND, &hex::encode(mailbox.0)).await? > 0;
+        let has_replicated = shared.count_tagged_here(SharedKind::Tombstone, &hex::encode(mailbox.0)).await? > 0;
         self.classify(mailbox, messages, states, has_replicated).await
     }
 
@@ -169,7 +175,7 @@ impl Acks {
 
     /// Whether this node has a replicated tombstone of a message that is not void.
     pub async fn has_tombstone(&self, mailbox: MailboxKey, message: MessageKey) -> Result<bool, StoreError> {
-        match self.context.cluster.records.fetch_here(KIND, &record_id(mailbox, message)).await? {
+        match self.context.cluster.records.fetch_here(SharedKind::Tombstone, &record_id(mailbox, message)).await? {
             Some(record) => Ok(!self.is_void(author_in(record).as_ref()).await?),
             None => Ok(false),
         }
@@ -196,7 +202,7 @@ impl Acks {
         mailbox: MailboxKey,
         message: MessageKey,
     ) -> Result<Option<MailAuthor>, StoreError> {
-        match self.context.cluster.records.fetch_here(KIND, &record_id(mailbox, message)).await? {
+        match self.context.cluster.records.fetch_here(SharedKind::Tombstone, &record_id(mailbox, message)).await? {
             Some(record) => Ok(author_in(record)),
             None => self.purges.last_author(mailbox).await,
         }
@@ -204,7 +210,7 @@ impl Acks {
 
     fn tombstone(&self, mailbox: MailboxKey, message: MessageKey, author: Option<&MailAuthor>) -> SharedRecord {
         SharedRecord {
-            kind: KIND.to_owned(),
+            kind: SharedKind::Tombstone.into(),
             id: record_id(mailbox, message),
             tag: hex::encode(mailbox.0),
             value: author.map(Message::encode_to_vec).unwrap_or_default().into(),
@@ -266,7 +272,7 @@ mod tests {
         let Parts { acks, .. } = Parts::new(context, &blobs, &records);
         let mailbox = MailboxKey::blobs("r");
         assert_eq!(acks.stores_that_know(mailbox).await, [StoreId::from(&silent.node)]);
-        acks.look_up(mailbox, vec![MessageKey::of("s", "r", "m")]).await.unwrap();
+        acks.look_up(mailbox, vec![MessageKey::of("s", "r", "m")], &[]).await.unwrap();
         assert!(!acks.unresponsive.contains(&silent), "the look-up has retried until its time was up");
     }
 }

@@ -89,10 +89,13 @@ impl Attachments {
             let page = page.inspect_err(|error| self.context.store_failed("page", error));
             return page.map(|page| page.blobs).map_err(|_| Unreadable);
         }
-        // A holder that has not confirmed all purges may still have an attachment that was withdrawn.
-        let route = self.nodes.route_to(holder.clone()).filter(|(to, _)| self.nodes.pending.has_confirmed_purges(to));
+        let (to, store) = self.nodes.route_to(holder.clone()).ok_or(Unreadable)?;
+        // The holder may have missed that the attachment was withdrawn, or that its owner was erased.
+        for purge in self.purges.all_of(&attachment, None).await.map_err(|_| Unreadable)? {
+            self.purges.send(&to, Some(&store), &purge).await.map_err(|_| Unreadable)?;
+        }
         let request = convert::page_request(attachment, after, limit);
-        let page = match route.ok_or(Unreadable)? {
+        let page = match (to, store) {
             (Remote::Node(run), _) => self.context.cluster.links.pull(&run, request, NODE_TIMEOUT).await,
             (Remote::Cluster(cluster), store) => {
                 self.context.federation().ok_or(Unreadable)?.pull(&cluster, &store, request, CLUSTER_TIMEOUT).await

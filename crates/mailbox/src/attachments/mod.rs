@@ -87,6 +87,21 @@ impl Attachments {
         Arc::new(Self { context, store, nodes, purges, acks: acks.clone(), joining: OnceLock::new() })
     }
 
+    /// Lists an attachment after a blob of it was stored here, so that other nodes and an erasure find it.
+    pub async fn list(&self, attachment: MailboxKey) -> Result<(), BlobRefusal> {
+        self.store.list(Topic::Blobs, attachment);
+        let listed = self.store.list_attachments(&[attachment]).await;
+        listed.map_err(|error| self.context.record_refused("attachment", &error))
+    }
+
+    /// Applies an attachment's withdrawal and its owner's erasure, in case this store has missed them.
+    pub async fn learn_purges(&self, attachment: MailboxKey, owner: &[u8; 32]) -> Result<(), BlobRefusal> {
+        let owner = hex::encode(owner);
+        let subjects = [Subject::Mailbox(attachment), Subject::Devices(&owner)];
+        let has_learnt = self.acks.retry_after_pause(|| self.purges.learn(&subjects), |_| false).await;
+        if has_learnt { Ok(()) } else { Err(BlobRefusal::NoAnswer) }
+    }
+
     /// Reads a chunk from the store that is likely to have it, without searching any other.
     pub async fn chunk_at(&self, holder: &Location, attachment: MailboxKey, rank: u64) -> Option<StoredBlob> {
         self.read(holder, attachment, rank, 1).await.ok()?.pop().filter(|blob| blob.position.rank == rank)
@@ -165,8 +180,7 @@ impl Attachments {
             Put::Duplicate(_) | Put::Tombstone => {}
             Put::Refused(full) => return Err(full.into()),
         }
-        self.store.list(Topic::Blobs, attachment);
-        Ok(())
+        self.list(attachment).await
     }
 
     /// Reads the manifest and the releases from all holders. Fails with `NotFound` only if no store has a manifest.

@@ -59,6 +59,7 @@ impl Attachments {
         let mut from = None;
         loop {
             let (attachments, next) = self.store.attachments(from).await?;
+            self.store.list_attachments(&attachments).await?;
             self.check_all(&attachments, is_thorough).await?;
             let Some(next) = next else { break };
             from = Some(next);
@@ -70,6 +71,7 @@ impl Attachments {
             after = Some((*mailbox, last.id.message()));
             let mut attachments: Vec<_> = moved.iter().map(|(of, _)| *of).filter(MailboxKey::is_attachment).collect();
             attachments.dedup();
+            self.store.list_attachments(&attachments).await?;
             self.check_all(&attachments, false).await?;
         }
     }
@@ -113,7 +115,7 @@ impl Attachments {
         let ask = async |cluster| self.nodes.ask(&Remote::Cluster(cluster), Body::MailKnown(known.clone())).await;
         let replies = join_all(self.context.cluster.federation.linked_clusters().into_iter().map(ask)).await;
         Ok(replies.iter().any(|reply| matches!(reply, Ok(reply::Body::MailDone(done)) if !done.messages.is_empty()))
-            || !self.acks.look_up(attachment, manifest.into()).await?.acknowledged.is_empty())
+            || !self.acks.look_up(attachment, manifest.into(), &[]).await?.acknowledged.is_empty())
     }
 
     /// Returns when the attachment's first blob in this store was uploaded, or else one that has moved away. Returns

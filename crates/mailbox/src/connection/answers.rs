@@ -5,6 +5,7 @@
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -21,6 +22,9 @@ use waystation_wire::vauchi::payload::Status;
 /// Maximum number of explained refusals per minute on one connection, and also the size of a burst. Most refused
 /// requests count against no other rate limit, so without this one a client could send them without bound.
 const MAX_REFUSALS: NonZeroU32 = NonZeroU32::new(600).unwrap();
+
+/// When to retry a blob whose sender has too many pushes waiting.
+const BACKLOG_RETRY: Duration = Duration::from_secs(5);
 
 /// The WebSocket close code for a connection that exceeds [`MAX_REFUSALS`].
 const TOO_MANY_REFUSALS: u16 = 4429;
@@ -129,7 +133,7 @@ impl Connections {
         let metrics = &self.context.metrics;
         metrics.refuse(&metrics.mailbox.failed, &why, None);
         metrics.mailbox.rejected.inc();
-        Reason::from(why).into()
+        if why == BlobRefusal::PushBacklog { Failure::rate_limited(BACKLOG_RETRY) } else { Reason::from(why).into() }
     }
 
     /// Sends the answer of a finished request, and announces the blob that it stored.

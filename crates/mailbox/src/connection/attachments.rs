@@ -13,7 +13,6 @@ use crate::attachments::{MAX_RECIPIENTS, Manifest, blob};
 use crate::purges::{PurgeError, Subject};
 use crate::refusal::BlobRefusal;
 use crate::session::{Outcome, Session, Turn};
-use waystation_cluster::index::Topic;
 use waystation_domain::mailbox::attachment::{MANIFEST_RANK, MAX_CHUNKS};
 use waystation_domain::mailbox::{MailboxKey, MessageKey, Quota};
 use waystation_platform::time;
@@ -95,8 +94,7 @@ impl Connections {
             // Nothing is stored if the blob has a tombstone.
             put => put?.ok_or(BlobRefusal::NotFound)?,
         };
-        self.store.list(Topic::Blobs, stored.mailbox);
-        Ok(())
+        self.attachments.list(stored.mailbox).await
     }
 
     pub(super) fn release_attachment(self: &Arc<Self>, request: Request<'_>, release: AttachmentRelease) {
@@ -164,6 +162,7 @@ impl Connections {
         }
         let mut permit = turn.prepare(outbox.account().acquire(Direction::Outgoing, MAX_CHUNK_BYTES)).await;
         let attachment = MailboxKey::attachment(&fetch.owner_id, &fetch.attachment_id);
+        self.attachments.learn_purges(attachment, &fetch.owner_id).await.map_err(|why| self.count_failure(why))?;
         let chunk = self.read_chunk(session, attachment, fetch.index + 1).await?;
         let payload = RelayPayload::AttachmentChunk { index: fetch.index, ciphertext: &chunk };
         let frame = session.channel.delivery(id, payload, chunk.len());

@@ -132,13 +132,13 @@ impl Connections {
     /// Tells the recipient's sessions on all nodes about a stored blob, and schedules a Web Push in case none of them
     /// acknowledges the blob.
     pub(super) fn announce(&self, stored: Stored) {
-        if let Some(Announcement { mailbox, position, attached, lifetime, wakes }) = stored {
+        if let Some(Announcement { mailbox, position, attached, lifetime, waker }) = stored {
             match attached {
                 Some(attached) => self.delivery.attach(mailbox, attached),
                 None => self.delivery.blob_stored(mailbox, position, false),
             }
-            if let Some(push) = self.push.as_ref().filter(|_| wakes) {
-                push.blob_stored(mailbox, position.id, lifetime);
+            if let Some((push, sender)) = self.push.as_ref().zip(waker) {
+                push.blob_stored(mailbox, sender, position.id, lifetime);
             }
         }
     }
@@ -174,6 +174,12 @@ impl Connections {
                 }
             }
         }
+        let waker = wakes.then_some(blob.from);
+        if let Some((push, sender)) = self.push.as_ref().zip(waker)
+            && !push.has_room(mailbox, sender)
+        {
+            turn.prepare(Box::pin(push.wait_for_room(mailbox, sender))).await?;
+        }
         let (header, body) = (blob.header.clone(), blob.body.clone());
         let timer = Timer::start();
         let from = origin.subject.is_none().then_some(origin.address);
@@ -204,14 +210,14 @@ impl Connections {
                 }
                 let position = BlobPosition { rank, id: blob };
                 let attached = tail.and_then(|tail| Attached::behind(tail, StoredBlob { position, header, body }));
-                Ok(Some(Announcement { mailbox, position, attached, lifetime, wakes }))
+                Ok(Some(Announcement { mailbox, position, attached, lifetime, waker }))
             }
             // Announce a duplicate too. The first put may have succeeded although the store's reply was lost, in which
             // case the blob was never announced.
             Ok(Put::Duplicate(blob)) => {
                 metrics.duplicates.inc();
                 let position = BlobPosition { rank, id: blob };
-                Ok(Some(Announcement { mailbox, position, attached: None, lifetime, wakes }))
+                Ok(Some(Announcement { mailbox, position, attached: None, lifetime, waker }))
             }
             Ok(Put::Tombstone) => {
                 metrics.duplicates.inc();

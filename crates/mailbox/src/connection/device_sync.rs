@@ -53,6 +53,12 @@ impl Connections {
                 Ok(()) => this.put(session.who.origin(), blob, true, quota, begun, turn).await,
                 Err(why) => Err(why),
             };
+            // A purge may have forgotten the device while its mailbox was still empty.
+            if put.is_ok()
+                && let Err(error) = this.store.add_device(&session.who.client_id, &device).await
+            {
+                this.context.store_failed("device", &error);
+            }
             // Messages to a device are ordered by their versions, so the newest need not be the next to deliver.
             let put = put.map(|stored| stored.map(|news| Announcement { attached: None, ..news }));
             this.outcome_of(&session, &id, put)

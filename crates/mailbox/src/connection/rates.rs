@@ -27,7 +27,6 @@ pub struct Rates {
 
 impl Rates {
     pub fn new(context: &Context) -> Self {
-        // Clients beyond `tracked_addresses` share one limiter.
         let tracked = context.limits.tracked_addresses;
         let config = &context.config;
         Self {

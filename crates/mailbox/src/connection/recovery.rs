@@ -10,11 +10,11 @@ use bytes::Bytes;
 use futures::future::join_all;
 
 use super::{Connections, Request};
-use crate::proof::{StoredProof, decode, encode};
 use crate::refusal::{BlobRefusal, FrameRefusal};
 use crate::session::{Outcome, Session, acknowledgment, frame};
 use waystation_cluster::proto::SharedRecord;
-use waystation_cluster::replicated_records::RECOVERY_PROOF;
+use waystation_cluster::replicated_records::SharedKind;
+use waystation_cluster::replicated_records::proof::{StoredProof, decode, encode};
 use waystation_domain::clock::{Epoch, HybridClock, Millis};
 use waystation_observe::work::Work;
 use waystation_platform::time;
@@ -123,7 +123,7 @@ impl Connections {
             |record: &SharedRecord| decode(&record.value, record.version).is_some_and(|stored| stored.proof.is_some());
         let metric = &self.context.metrics.mailbox.recovery_proofs;
         let before = metric.get();
-        match self.context.cluster.records.count_owned(RECOVERY_PROOF, has_proof).await {
+        match self.context.cluster.records.count_owned(SharedKind::RecoveryProof, has_proof).await {
             // Adds the difference, so that changes made during the count stay in the metric.
             Ok(proofs) => {
                 metric.inc_by(i64::try_from(proofs).unwrap_or(i64::MAX).saturating_sub(before));
@@ -134,7 +134,7 @@ impl Connections {
 
     /// Adds to the metric of stored proofs if this node is the one that counts this proof.
     fn count_proof(&self, hash: RecoveryKeyHash, change: i64) {
-        if self.context.cluster.records.is_first_owner(RECOVERY_PROOF, &hash.to_string()) {
+        if self.context.cluster.records.is_first_owner(SharedKind::RecoveryProof, &hash.to_string()) {
             self.context.metrics.mailbox.recovery_proofs.inc_by(change);
         }
     }
@@ -160,7 +160,7 @@ impl Connections {
         };
         let owner = session.who.key.filter(|_| proof.is_some());
         let record = SharedRecord {
-            kind: RECOVERY_PROOF.to_owned(),
+            kind: SharedKind::RecoveryProof.into(),
             id: hash.to_string(),
             tag: String::new(),
             value: encode(owner.as_ref(), proof.as_deref()),
@@ -172,7 +172,7 @@ impl Connections {
     }
 
     async fn read_proof(&self, hash: RecoveryKeyHash) -> Result<Option<StoredProof>, StoreError> {
-        let found = self.context.cluster.records.fetch(RECOVERY_PROOF, &hash.to_string()).await?;
+        let found = self.context.cluster.records.fetch(SharedKind::RecoveryProof, &hash.to_string()).await?;
         Ok(found.and_then(|record| decode(&record.value, record.version)))
     }
 }

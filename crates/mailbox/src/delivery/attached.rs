@@ -100,7 +100,7 @@ impl Delivery {
     }
 
     /// Whether the blobs cannot have been purged or have expired since they were announced. Each blob must be young
-    /// enough that this node would still remember a purge of it, and its holder must have confirmed all earlier purges.
+    /// enough that this node would still remember a purge of it, and its holder must be readable.
     fn is_still_deliverable(&self, to: Recipient<'_>, batch: &[(Holder, StoredBlob)]) -> bool {
         let now = time::now();
         let is_readable = |holder| holder == Holder::Here || self.nodes.readable_holder(to.session, holder).is_some();

@@ -1,6 +1,7 @@
 //! Exchanges with the holders what became of their blobs: which are acknowledged already, and which were delivered.
 //! Retries holders that do not answer.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,10 +12,11 @@ use super::{Delivery, RETRY, Recipient, Stop};
 use crate::acks::KnownMessages;
 use crate::session::{ExpectedAck, Holder, MailboxKind, PendingAck, PendingAcks, QueuedMarks, Receipts, Session};
 use waystation_cluster::links::AskError;
+use waystation_cluster::purges::Subject;
 use waystation_domain::clock::Millis;
 use waystation_domain::mailbox::{BlobId, MessageKey};
 use waystation_platform::time;
-use waystation_store::{MAX_MESSAGES, StoreError, StoredBlob};
+use waystation_store::{MAX_MESSAGES, StoredBlob};
 
 /// Age from which a stored copy may belong to a message that was acknowledged on another node: the other nodes are
 /// asked before it is delivered. Blobs that came since the connection began are delivered without that delay.
@@ -42,23 +44,36 @@ impl Delivery {
         if self.context.throttle.is_behind() { OLD_WHEN_BEHIND } else { OLD }
     }
 
-    /// Looks up tombstones and other copies of the blobs in the batch that may have been acknowledged on another
-    /// connection.
+    /// Looks up tombstones and other copies of the blobs in the batch that may have been acknowledged or purged on
+    /// another connection. Fails with [`Stop::Stale`] while a live node has yet to say which purges it knows.
     pub(super) async fn known_messages(
-        &self,
+        self: &Arc<Self>,
         to: Recipient<'_>,
         batch: &[(Holder, StoredBlob)],
-    ) -> Result<KnownMessages, StoreError> {
+    ) -> Result<KnownMessages, Stop> {
         let (now, max_age) = (time::now(), self.max_age());
         let old =
             batch.iter().map(|(_, blob)| blob.position.id).filter(|id| is_old(*id, to.session.opened, now, max_age));
         let old: Vec<_> = old.map(BlobId::message).collect();
+        if old.is_empty() {
+            return Ok(KnownMessages::default());
+        }
+        // The erasure of a key covers its routing tokens, also those that the erasing node did not know.
+        let who = &to.session.who;
+        let subjects = [to.subject(), Subject::Devices(&who.client_id)];
+        let count = if to.kind == MailboxKind::Blobs && who.key.is_some() && who.has_token() { 2 } else { 1 };
         // A node that is alone looks up the tombstones that others have left here.
-        if old.is_empty() { Ok(KnownMessages::default()) } else { self.acks.look_up(to.mailbox, old).await }
+        let known = self.acks.look_up(to.mailbox, old, &subjects[..count]).await?;
+        if known.may_be_purged {
+            let holders: BTreeSet<_> = batch.iter().map(|(holder, _)| *holder).collect();
+            holders.into_iter().for_each(|holder| self.leave_out(to, holder));
+            return Err(Stop::Stale);
+        }
+        Ok(known)
     }
 
-    /// Fails with [`Stop::Stale`] if the batch has blobs of a distant holder that is gone or has not confirmed all
-    /// purges. The check before a pull is not enough, because attached and prefetched blobs did not come from a recent
+    /// Fails with [`Stop::Stale`] if the batch has blobs of a distant holder that is gone or not readable yet.
+    /// The check before a pull is not enough, because attached and prefetched blobs did not come from a recent
     /// pull.
     pub(super) fn check_distant(&self, to: Recipient<'_>, batch: &[(Holder, StoredBlob)]) -> Result<(), Stop> {
         let holders = batch.chunk_by(|(a, _), (b, _)| a == b).map(|part| part[0].0);
@@ -75,6 +90,10 @@ impl Delivery {
         message: MessageKey,
         receipts: Receipts,
     ) {
+        // A purge is on its way to the other holders, and its client is told how many blobs it has deleted there.
+        if holder != Holder::Here && self.purges.is_recent(&to.mailbox) {
+            return;
+        }
         self.context.metrics.mailbox.copies_deleted.inc();
         let this = self.clone();
         let session = to.session.clone();

@@ -29,7 +29,7 @@ use super::acks::Acks;
 use super::context::Context;
 use super::local_store::LocalStore;
 use super::nodes::{MIN_PAGE_BYTES, Nodes, Unreadable};
-use super::purges::Purges;
+use super::purges::{Purges, Subject};
 use super::session::{DedupResult, Holder, Location, MailboxKind, Receipts, Registry, Session};
 use super::span::{self, Timer};
 use waystation_domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
@@ -74,6 +74,16 @@ struct Recipient<'a> {
     kind: MailboxKind,
     mailbox: MailboxKey,
     memory: &'a Allowance,
+}
+
+impl<'a> Recipient<'a> {
+    /// The subject of this mailbox's purges.
+    fn subject(self) -> Subject<'a> {
+        match self.kind {
+            MailboxKind::Blobs => Subject::Mailbox(self.mailbox),
+            MailboxKind::Devices => Subject::Devices(&self.session.who.client_id),
+        }
+    }
 }
 
 /// Reason why a delivery stopped.
@@ -328,7 +338,7 @@ impl Delivery {
         let mut traces = Vec::new();
         to.memory.end_batch();
         let known = self.known_messages(to, batch).await?;
-        // Check purges after the look-up, because the look-up waits until newly linked nodes have sent their purges.
+        // Check purges after the look-up, which fetches those that this node has missed.
         self.check_purges(to, batch).await?;
         self.check_distant(to, batch)?;
         // With a single holder its cursor suffices to recognize repeats.

@@ -9,8 +9,7 @@ use std::sync::Arc;
 use futures::future::join_all;
 
 use super::{Delivery, Recipient, Stop};
-use crate::purges::Subject;
-use crate::session::{Holder, Holders, MailboxKind};
+use crate::session::{Holder, Holders};
 use waystation_cluster::proto::MailPurge;
 use waystation_domain::clock::Millis;
 use waystation_store::{StoreError, StoredBlob};
@@ -65,11 +64,7 @@ impl Delivery {
         to: Recipient<'_>,
         batch: &[(Holder, StoredBlob)],
     ) -> Result<Option<MailPurge>, StoreError> {
-        let subject = match to.kind {
-            MailboxKind::Blobs => Subject::Mailbox(to.mailbox),
-            MailboxKind::Devices => Subject::Devices(&to.session.who.client_id),
-        };
-        self.purges.latest(subject, |purge| !unpurged_holders(to, batch, purge).is_empty()).await
+        self.purges.latest(to.subject(), |purge| !unpurged_holders(to, batch, purge).is_empty()).await
     }
 
     /// Sends a purge to a holder and records its confirmation. A holder that does not confirm is retried after a

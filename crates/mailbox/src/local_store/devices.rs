@@ -55,12 +55,18 @@ impl LocalStore {
     }
 
     /// Deletes the records of those devices of a client for which no message waits.
+    ///
+    /// A message may be stored meanwhile. Its sender adds the record again after the put, and this checks again after
+    /// the deletion, so one of the two restores it.
     pub async fn forget_devices(&self, client: &str) -> Result<(), StoreError> {
         let prefix = prefix(client);
-        for (key, _) in self.records.scan(&prefix, None, 2 * MAX_DEVICES, time::now()).await? {
+        for (key, record) in self.records.scan(&prefix, None, 2 * MAX_DEVICES, time::now()).await? {
             let mailbox = MailboxKey::device(client, &String::from_utf8_lossy(&key[prefix.len()..]));
             if self.blobs.mailbox_usage(mailbox).await?.blobs == 0 {
-                self.records.delete(key, time::now()).await?;
+                self.records.delete(key.clone(), time::now()).await?;
+                if self.blobs.mailbox_usage(mailbox).await?.blobs > 0 {
+                    self.records.put_new(key, record, time::now()).await?;
+                }
             }
         }
         Ok(())

@@ -34,8 +34,12 @@ pub struct Listing {
 impl LocalStore {
     /// Lists a mailbox, after a write that has given it a blob or a tombstone.
     pub fn list(&self, topic: Topic, mailbox: MailboxKey) {
-        if self.listing.is_on.load(Ordering::SeqCst) {
-            self.context.cluster.index.insert(topic, mailbox.into());
+        let index = &self.context.cluster.index;
+        match self.listing.is_on.load(Ordering::SeqCst) {
+            // No announcement follows a chunk, and its sender may finish the upload at another node at once.
+            true if mailbox.is_attachment() => index.insert_now(topic, mailbox.into()),
+            true => index.insert(topic, mailbox.into()),
+            false => {}
         }
     }
 

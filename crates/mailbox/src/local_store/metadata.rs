@@ -5,7 +5,9 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+/// What a recipient is told about a blob.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct BlobHeader {
     /// Sender id as the sender stated it; empty if it stated none.
     pub sender_id: String,
@@ -21,6 +23,7 @@ pub struct DeviceHeader {
 
 /// Addressee of the receipts for a blob. The data is empty if the sender gets no receipts.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Receipt {
     /// Routing id of the connection that sent the blob.
     pub routing_id: String,
@@ -29,10 +32,12 @@ pub struct Receipt {
 }
 
 impl BlobHeader {
+    /// Returns the stored form.
     pub fn encode(sender_id: &str) -> Bytes {
         write(&[sender_id])
     }
 
+    /// `None` if the header is malformed.
     pub fn decode(bytes: &Bytes) -> Option<Self> {
         let [sender_id] = read(bytes)?;
         Some(Self { sender_id })
@@ -51,6 +56,7 @@ impl DeviceHeader {
 }
 
 impl Receipt {
+    /// Returns the stored form.
     pub fn encode(routing_id: &str, message_id: &str) -> Bytes {
         write(&[routing_id, message_id])
     }

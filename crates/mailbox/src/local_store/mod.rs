@@ -1,5 +1,6 @@
 //! This node's mailbox store, with its metrics, device records and retention times. Other nodes may share it.
 
+mod belongings;
 mod clock_check;
 mod devices;
 mod largest;
@@ -13,6 +14,7 @@ mod sweep;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -29,6 +31,7 @@ use waystation_store::{
     StoreError, UsageCursor,
 };
 
+pub use belongings::BELONGINGS;
 pub use largest::{LargestMailboxes, LargestScan, MAX_LARGEST};
 pub use lease::{Lease, LeaseGuard};
 pub use listing::LISTING;
@@ -46,6 +49,8 @@ const PAUSE_FACTOR: u32 = 4;
 pub struct LocalStore {
     /// The store itself, for calls without a method here.
     pub blobs: Arc<dyn Mailboxes>,
+    /// Its records.
+    pub records: Arc<dyn Records>,
     /// Where an evacuation has moved blobs of this store.
     pub moves: Moves,
     /// The sweeps of expired blobs.
@@ -53,7 +58,10 @@ pub struct LocalStore {
     /// The sweep holds the write lock while it has fallen behind, which makes new blobs wait.
     sweep_priority: tokio::sync::RwLock<()>,
     context: Arc<Context>,
-    records: Arc<dyn Records>,
+    /// Counts the occasions on which belongings may have been stored without their entries.
+    unlisted: AtomicU64,
+    /// How many of those the last reading of the store has covered; `None` before the first.
+    listed: tokio::sync::Mutex<Option<u64>>,
     out_of_order: OutOfOrderBlobs,
     sweep_lease: Arc<Lease>,
     listing: Listing,
@@ -86,6 +94,8 @@ impl LocalStore {
             sweep_priority: tokio::sync::RwLock::default(),
             context,
             records,
+            unlisted: AtomicU64::default(),
+            listed: tokio::sync::Mutex::default(),
             out_of_order,
             sweep_lease,
             listing,

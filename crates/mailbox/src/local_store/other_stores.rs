@@ -40,18 +40,22 @@ impl LocalStore {
         Ok(wanted.filter_map(|(key, _)| store_in(key)).filter(|store| *store != self.context.cluster.store).collect())
     }
 
-    /// Writes or renews the record of each other store that has a live node.
+    /// Writes the record of each other store that has a live node, unless it has one that outlasts the next sweep.
     pub async fn record_other_stores(&self) -> Result<(), StoreError> {
         let view = self.context.cluster.nodes();
         let others: Vec<_> = view.other_stores().collect();
         for node in others {
-            let is_database = node.info.shared_store.is_some();
+            let (key, is_database) = (key_of(&node.store), node.info.shared_store.is_some());
             let record = Record::until(if is_database { DATABASE } else { b"" }, self.record_expiry());
+            let is_current = |known: Record| {
+                let age = self.record_expiry().since(known.expires.unwrap_or_default());
+                known.value == record.value && age < self.context.config.cleanup_interval / 2
+            };
             if is_database && node.info.draining {
                 // Do not overwrite an existing record, which may already say that the database is evacuated.
-                self.records.put_new(key_of(&node.store), record, time::now()).await?;
-            } else {
-                self.records.put(key_of(&node.store), record, time::now()).await?;
+                self.records.put_new(key, record, time::now()).await?;
+            } else if !self.records.get(&key, time::now()).await?.is_some_and(is_current) {
+                self.records.put(key, record, time::now()).await?;
             }
         }
         self.reload_databases().await

@@ -12,6 +12,7 @@ use super::client::{CLUSTER_TIMEOUT, NODE_TIMEOUT};
 use super::{ClockOffset, Nodes, Remote, convert};
 use crate::session::{Attached, Holder, Pulled, Session};
 use crate::span::{self, Timer};
+use waystation_cluster::capabilities::Capability;
 use waystation_cluster::index::Topic;
 use waystation_cluster::links::LinkRefused;
 use waystation_cluster::proto::{MailWaiting, PullPage, PullRequest, frame::Body};
@@ -29,7 +30,7 @@ const MAX_ATTACHED_COPIES: usize = 3;
 /// announced without being attached.
 pub(super) const MAX_ATTACHING_BYTES: usize = 16 << 20;
 
-/// A holder cannot be read now: it is gone, has not answered, or has not confirmed all purges.
+/// A holder cannot be read now: it is gone, has not answered, or has not been brought up to date.
 #[derive(Debug)]
 pub struct Unreadable;
 
@@ -84,7 +85,8 @@ impl Nodes {
     /// would leave too little room in the link's queue for other frames.
     fn send_attached(&self, to: &NodeRun, mut waiting: MailWaiting, attached: &Attached) -> bool {
         let cluster = &self.context.cluster;
-        let takes_it = cluster.view.borrow().members.get(&to.node).is_some_and(|member| member.info.has_live_mail);
+        let takes_it =
+            cluster.view.borrow().members.get(&to.node).is_some_and(|member| member.info.has(Capability::LiveMail));
         waiting.attached = Some(Box::new(convert::attached(attached.clone())));
         takes_it && cluster.links.queue_if_room(to, Body::MailWaiting(waiting)).is_ok()
     }
@@ -139,12 +141,12 @@ impl Nodes {
         Ok(pulled.page.blobs.into_iter().next())
     }
 
-    /// Like [`Nodes::holder`], but returns `None` until the resync over the holder's latest link has made it readable.
+    /// Like [`Nodes::holder`], but returns `None` until the holder [is readable](Nodes::is_readable).
     ///
     /// This is checked before each pull. It is checked again before a blob from a federated cluster is sent to the
     /// client, however that blob arrived.
     pub fn readable_holder(&self, session: &Session, holder: Holder) -> Option<(Remote, StoreId)> {
-        self.holder(session, holder).filter(|(from, _)| self.pending.is_readable(from))
+        self.holder(session, holder).filter(|(from, _)| self.is_readable(from))
     }
 
     async fn pull_page(&self, session: &Session, holder: Holder, request: PullRequest) -> Result<Pulled, Unreadable> {

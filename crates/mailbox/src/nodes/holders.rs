@@ -83,7 +83,7 @@ impl Nodes {
     /// cluster's stores were reachable, or `None` if the request failed or its reply could not be used in full.
     async fn find_holders_in(&self, cluster: &ClusterName, session: &Session, may_read: bool) -> Option<bool> {
         let remote = Remote::Cluster(cluster.clone());
-        let with_pages = may_read && self.pending.is_readable(&remote);
+        let with_pages = may_read && self.is_readable(&remote);
         let question = Body::MailHolds(MailHolds { mailboxes: convert::mailboxes(&mailboxes_of(session)), with_pages });
         let (timer, sent) = (Timer::start(), time::now());
         // A cluster of an older release refuses the question.

@@ -34,7 +34,7 @@ mod windows;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -42,6 +42,7 @@ use tokio::sync::Semaphore;
 use super::context::Context;
 use super::local_store::LocalStore;
 use super::session::Registry;
+use waystation_cluster::capabilities::Capability;
 use waystation_cluster::federation_api::Caller;
 use waystation_cluster::index::Topic;
 pub use waystation_cluster::remote::Remote;
@@ -59,7 +60,6 @@ use lookups::Lookups;
 use page_sizes::PageSizes;
 pub use page_sizes::{MIN_PAGE_BYTES, PAGE_TIME};
 use pending::Pending;
-pub use subscribe::confirmed;
 use subscriptions::Subscriptions;
 use windows::Windows;
 
@@ -112,10 +112,20 @@ impl Nodes {
         self.context.cluster.view.borrow().others().map(|member| member.run.clone()).collect()
     }
 
-    /// Whether this is a live node that lists its subscriptions in the index.
-    fn has_index(&self, remote: &Remote) -> bool {
+    /// Whether this is a live node with the capability.
+    pub fn has(&self, remote: &Remote, capability: Capability) -> bool {
         let Remote::Node(run) = remote else { return false };
-        self.context.cluster.view.borrow().members.get(&run.node).is_some_and(|member| member.info.has_index)
+        self.context.cluster.view.borrow().members.get(&run.node).is_some_and(|member| member.info.has(capability))
+    }
+
+    fn has_index(&self, remote: &Remote) -> bool {
+        self.has(remote, Capability::Index)
+    }
+
+    /// Whether a remote's blobs may be delivered. A federated cluster or a node of an older release must have been
+    /// brought up to date over its latest link first.
+    pub fn is_readable(&self, from: &Remote) -> bool {
+        self.has(from, Capability::ComparesRows) || self.pending.readable(from).load(Ordering::Relaxed)
     }
 
     /// Calls `tell` with the other nodes that may have subscribed to a mailbox in the index, now or when its owner has

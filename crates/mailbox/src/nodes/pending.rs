@@ -1,8 +1,8 @@
 //! Resyncs and notifications that wait to be sent, outside the ordered frames of the links.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
 use smallvec::SmallVec;
@@ -20,77 +20,65 @@ const MAX_NOTIFICATIONS: usize = 1 << 16;
 /// Subscriber, store and mailbox, with the positions of out-of-order arrivals.
 type Notifications = HashMap<(Remote, StoreId, MailboxKey), SmallVec<[BlobPosition; 1]>>;
 
-/// How far the resync over a remote's latest link has come.
-#[derive(Debug, Default)]
-pub struct Resynced {
-    /// Whether the remote's blobs may be delivered.
-    pub is_readable: AtomicBool,
-    /// Whether the remote has confirmed all purges from before the link.
-    pub has_purges: AtomicBool,
-}
+/// Is set when a step of a resync is done. Each link has flags of its own, so a step over an older link does not count.
+type Flag = Arc<AtomicBool>;
 
 #[derive(Debug, Default)]
 pub struct Pending {
-    /// Remotes that may have missed purges or subscriptions.
+    /// Remotes that may have missed subscriptions.
     pub resync: Resync<Remote>,
-    /// Federated clusters that may have missed purges. Their other resync does not wait for this one.
-    pub cluster_purges: Resync<Remote>,
-    resynced: Mutex<HashMap<Remote, Arc<Resynced>>>,
-    /// The nodes that have repeated all their purges here since their latest stream began.
-    purges_received_from: Mutex<HashSet<NodeRun>>,
+    /// Federated clusters that may have missed purges, and nodes whose purges this one may have missed.
+    pub purges: Resync<Remote>,
+    /// Whether the blobs of a federated cluster, or of a node of an older release, may be delivered.
+    readable: Mutex<HashMap<Remote, Flag>>,
+    /// Whether this store has all purges that a node knew when its latest stream began.
+    has_purges: Mutex<HashMap<NodeRun, Flag>>,
     /// The notifications that wait, and the number of positions in them.
     notifications: Mutex<(Notifications, usize)>,
     changed: Notify,
 }
 
 impl Pending {
-    /// Begins a resync over a new link to a remote, with the purges that it may have missed.
+    /// Begins a resync over a new link to a remote.
     pub fn link_up(&self, to: Remote) {
-        self.resynced.lock().insert(to.clone(), Arc::default());
+        self.readable.lock().insert(to.clone(), Flag::default());
         if matches!(to, Remote::Cluster(_)) {
-            self.cluster_purges.restart(to.clone());
+            self.purges.restart(to.clone());
         }
         self.resync.restart(to);
     }
 
-    /// Returns the flags of a remote's latest link. The next link has flags of its own.
-    pub fn resynced(&self, to: &Remote) -> Arc<Resynced> {
-        self.resynced.lock().get(to).cloned().unwrap_or_default()
+    pub fn readable(&self, from: &Remote) -> Flag {
+        self.readable.lock().get(from).cloned().unwrap_or_default()
     }
 
-    /// Whether a remote has confirmed all purges that this node knows.
-    pub fn has_confirmed_purges(&self, to: &Remote) -> bool {
-        self.resynced(to).has_purges.load(Ordering::Relaxed)
-    }
-
-    pub fn is_readable(&self, from: &Remote) -> bool {
-        self.resynced(from).is_readable.load(Ordering::Relaxed)
-    }
-
-    /// A stream from a node begins, on which it repeats its purges, or the node is gone.
+    /// A stream from a node begins, so purges may have been lost with the one before.
     pub fn forget_purges_of(&self, from: &NodeRun) {
-        self.purges_received_from.lock().remove(from);
+        self.has_purges.lock().remove(from);
     }
 
-    /// A node has begun to send its subscriptions anew, which it does after all its purges are confirmed.
-    pub fn purges_received(&self, from: &NodeRun) {
-        self.purges_received_from.lock().insert(from.clone());
+    /// A node sends each new purge here from now on. The earlier ones are fetched, unless it `has_sent_all` of them.
+    pub fn expect_purges_of(&self, from: &NodeRun, has_sent_all: bool) {
+        self.has_purges.lock().insert(from.clone(), Arc::new(has_sent_all.into()));
+        if !has_sent_all {
+            self.purges.request(Remote::Node(from.clone()));
+        }
     }
 
-    /// Whether this node has applied all purges that another has known for long.
-    pub fn has_received_purges_of(&self, node: &NodeRun) -> bool {
-        self.purges_received_from.lock().contains(node)
+    pub fn has_purges_of(&self, node: &NodeRun) -> Flag {
+        self.has_purges.lock().get(node).cloned().unwrap_or_default()
     }
 
     pub fn keep(&self, is_live: impl Fn(&NodeRun) -> bool) {
-        self.resynced.lock().retain(|to, _| match to {
+        self.has_purges.lock().retain(|run, _| is_live(run));
+        self.readable.lock().retain(|to, _| match to {
             Remote::Node(run) => is_live(run),
             Remote::Cluster(_) | Remote::Caller(_) => true,
         });
     }
 
     pub fn remove(&self, to: &Remote) {
-        self.resynced.lock().remove(to);
+        self.readable.lock().remove(to);
     }
 
     /// Queues a notification: `holder` stores blobs of the mailbox. `out_of_order`: the position of one that arrived
@@ -160,16 +148,17 @@ mod tests {
     }
 
     #[test]
-    fn purges_confirmed_on_an_older_link_do_not_count_for_a_newer_one() {
-        let (pending, to) = (Pending::default(), Remote::Node(run()));
-        pending.link_up(to.clone());
-        let older = pending.resynced(&to);
-        pending.link_up(to.clone());
-        older.has_purges.store(true, Ordering::Relaxed);
-        assert!(!pending.has_confirmed_purges(&to));
-        pending.resynced(&to).has_purges.store(true, Ordering::Relaxed);
-        assert!(pending.has_confirmed_purges(&to));
+    fn purges_fetched_on_an_older_stream_do_not_count_for_a_newer_one() {
+        use std::sync::atomic::Ordering::Relaxed;
+        let pending = Pending::default();
+        pending.expect_purges_of(&run(), false);
+        let older = pending.has_purges_of(&run());
+        pending.forget_purges_of(&run());
+        pending.expect_purges_of(&run(), false);
+        older.store(true, Relaxed);
+        assert!(!pending.has_purges_of(&run()).swap(true, Relaxed));
+        assert!(pending.has_purges_of(&run()).load(Relaxed));
         pending.keep(|_| false);
-        assert!(!pending.has_confirmed_purges(&to));
+        assert!(!pending.has_purges_of(&run()).load(Relaxed));
     }
 }

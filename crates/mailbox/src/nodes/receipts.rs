@@ -12,6 +12,7 @@ use bytes::Bytes;
 use super::{Nodes, Remote};
 use crate::local_store::Receipt;
 use crate::session::{Session, acknowledgment};
+use waystation_cluster::capabilities::Capability;
 use waystation_cluster::index::Topic;
 use waystation_cluster::proto::{MailInterest, MailNotice, frame::Body};
 use waystation_domain::ids::NodeRun;
@@ -93,7 +94,7 @@ impl Nodes {
     /// Whether all other nodes report their new sessions. Older releases do not, so while one is in the cluster, every
     /// receipt needs a look-up.
     fn all_report_sessions(&self) -> bool {
-        self.context.cluster.view.borrow().others().all(|member| member.info.has_live_mail)
+        self.context.cluster.view.borrow().others().all(|member| member.info.has(Capability::LiveMail))
     }
 
     /// Returns how many of the nodes' links have taken the receipt.

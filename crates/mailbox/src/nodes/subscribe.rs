@@ -9,6 +9,7 @@ use futures::StreamExt;
 use super::{NODE_TIMEOUT, Nodes, Remote, convert};
 use crate::ClusterName;
 use crate::session::SHARDS;
+use waystation_cluster::capabilities::Capability;
 use waystation_cluster::convert::principal as principal_to_wire;
 use waystation_cluster::federation_api::Caller;
 use waystation_cluster::index::Topic;
@@ -62,7 +63,7 @@ impl Nodes {
             false => cluster.index.insert(Topic::Subscriptions, (*mailbox).into()),
         }
         let view = cluster.nodes();
-        let older = view.others().filter(|member| !member.info.has_index);
+        let older = view.others().filter(|member| !member.info.has(Capability::Index));
         self.announce_to(older.map(|member| Remote::Node(member.run.clone())), mailbox, change);
     }
 
@@ -157,7 +158,12 @@ impl Nodes {
     pub fn node_subscribes(&self, from: &NodeRun, interest: MailInterest) {
         if interest.anew {
             self.subscriptions.reset(from);
-            self.pending.purges_received(from);
+            let node = Remote::Node(from.clone());
+            // A node that is not in the view gets no reply, and so repeats this.
+            if self.is_live(&node) {
+                self.pending
+                    .expect_purges_of(from, self.is_sibling(&node) || !self.has(&node, Capability::ComparesRows));
+            }
         }
         if interest.again {
             self.pending.resync.request(Remote::Node(from.clone()));

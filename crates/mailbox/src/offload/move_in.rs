@@ -23,6 +23,8 @@ impl Offload {
         report: &'a mut (dyn FnMut(u64) + Send),
     ) -> BoxFuture<'a, Result<(), StoreError>> {
         Box::pin(async move {
+            // The erasure of an attachment's owner is found among the belongings.
+            self.store.complete_belongings().await?;
             let devices = self.store.devices().await?;
             let mut after = None;
             let mut last = Stamp::default();
@@ -59,7 +61,9 @@ impl Offload {
             return Ok(());
         }
         // Its sender was told that the blob is stored, so no quota applies.
-        match self.store.blobs.import(blob, Quota::UNLIMITED, self.context.moment()).await? {
+        let imported = self.store.blobs.import(blob, Quota::UNLIMITED, self.context.moment()).await?;
+        self.store.list_attachments(&[mailbox]).await?;
+        match imported {
             // A purge may have run just before the blob was stored.
             Import::Stored if is_purged().await? => self.remove(mailbox, position.id.message()).await?,
             // An earlier attempt may have ended before it announced the blob.

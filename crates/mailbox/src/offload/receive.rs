@@ -213,6 +213,7 @@ impl Offload {
         Ok(match self.store.blobs.import(blob, quota, at).await? {
             Import::Stored => {
                 self.context.count_blobs(1, 0);
+                self.store.list_attachments(&[mailbox]).await?;
                 // A purge may have run just before the blob was stored. One that is recorded after this check finds the
                 // blob itself.
                 if position.id.time() <= self.purges.purged_until(&mailbox, client).await? {

@@ -1,26 +1,31 @@
 //! Erases all data that the relay holds about a user, at an operator's request.
 //!
 //! An erasure is a purge with the flag `erases`. Like any purge, it reaches every store of every federated cluster, and
-//! a store that is down gets it on its return. Each store deletes the user's mail and uploaded attachments, and its
-//! own copies of the user's records: push subscriptions, refused senders, devices, recovery proofs and profiles.
+//! a store that is down gets it on its return. Each store deletes the user's mail and uploaded attachments, and its own
+//! copies of the user's records. It finds them among the key's [belongings](waystation_cluster::belongings), so the cost
+//! does not depend on the number of users.
+//!
+//! The erasure of a key covers all names that were bound to it by then. The node that makes the erasure may not know
+//! all of them, so each store adds those that it knows or learns later, under the same epoch.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use futures::future::try_join_all;
+use futures::FutureExt;
+use futures::future::{BoxFuture, try_join_all};
+use hex::FromHex;
 
-use super::{PurgeError, Purges, Subject};
-use crate::proof;
-use waystation_cluster::proto::SharedRecord;
+use super::{PurgeError, Purges, Subject, covers};
+use waystation_cluster::belongings;
+use waystation_cluster::proto::MailPurge;
 use waystation_cluster::remote::Remote;
-use waystation_cluster::replicated_records::{PUSH_TOKENS, RECOVERY_PROOF, REFUSED_SENDERS, SUBSCRIPTION};
-use waystation_domain::clock::{Epoch, Millis};
+use waystation_crypto::identity::ClientId;
+use waystation_domain::clock::Millis;
 use waystation_domain::mailbox::MailboxKey;
 use waystation_domain::principal::{Kind, Principal};
 use waystation_store::StoreError;
 
-/// The number of purges, or of record writes, that run concurrently.
+/// The number of purges that run concurrently.
 const PARALLEL: usize = 16;
 
 /// The result of an erasure.
@@ -39,30 +44,29 @@ impl Purges {
     /// Erases the data under a name. If the name is a public key, pass it as `key` too, which also erases the data
     /// under all other names that are bound to that key.
     pub async fn erase(self: &Arc<Self>, name: &str, key: Option<[u8; 32]>) -> Result<Erased, PurgeError> {
-        let is_own =
-            |principal: &Principal, bound: &[u8]| name_of(principal) == name || key.is_some_and(|key| key == bound);
         let claims = &self.context.cluster.claims;
-        let bound = claims.names_here(is_own).await?;
-        let mut subjects = vec![Subject::Mailbox(MailboxKey::blobs(name)), Subject::Devices(name)];
-        for principal in bound.iter().filter(|principal| name_of(principal) != name) {
-            let other = name_of(principal);
-            // Skip a name that is another user's client id. Anybody can claim such an id as a routing token or vault
-            // id, and erasing the claimant must not erase that other user.
-            if claims.key_here(&Principal::mailbox_client(other)).await?.is_none() {
-                subjects.push(if principal.kind == Kind::Mailbox {
-                    Subject::Mailbox(MailboxKey::blobs(other))
-                } else {
-                    Subject::Devices(other)
-                });
+        let mut bound = BTreeSet::new();
+        for own in [Principal::mailbox_client(name), Principal::mailbox_token(name), Principal::vault(name)] {
+            bound.extend(claims.key_here(&own).await?.map(|_| own));
+        }
+        let mut others = Vec::new();
+        if let Some(key) = key {
+            self.store.complete_belongings().await?;
+            for (other, _) in claims.names_of(&key).await? {
+                others.extend(self.is_only_name_of(&other, key).await?.then(|| other.clone()));
+                bound.insert(other);
             }
         }
+        let (others, own) = (subjects_of(&others), [Subject::Mailbox(MailboxKey::blobs(name)), Subject::Devices(name)]);
+        let epoch = self.next_epoch(&[&others[..], &own].concat()).await?;
         let stores = self.nodes.other_stores().into_iter().map(|(_, run)| Remote::Node(run));
         let expected: Vec<_> = self.clusters().chain(stores).collect();
         let mut erased = Erased { names: bound.len() as u64, ..Erased::default() };
-        for some in subjects.chunks(PARALLEL) {
-            for confirmed in
-                try_join_all(some.iter().map(|subject| self.purge_everywhere(*subject, None, true))).await?
-            {
+        // The key comes last, so that no store has to find the names that this one knows.
+        for some in others.chunks(PARALLEL).chain([&own[..]]).collect::<Vec<_>>() {
+            let erase =
+                |subject: &Subject<'_>| self.purge_everywhere(MailPurge { epoch, erases: true, ..subject.purge() });
+            for confirmed in try_join_all(some.iter().map(erase).collect::<Vec<_>>()).await? {
                 erased.blobs += confirmed.deleted;
                 let missing = expected.iter().filter(|remote| !confirmed.remotes.contains(remote));
                 erased.unconfirmed.extend(missing.filter_map(|remote| match remote {
@@ -75,67 +79,104 @@ impl Purges {
         Ok(erased)
     }
 
-    /// Deletes what a client has uploaded to this store until that time. Returns the number of blobs.
-    pub(super) async fn erase_attachments(&self, subject: Subject<'_>, until: Millis) -> Result<u64, StoreError> {
-        let Subject::Devices(name) = subject else { return Ok(0) };
-        let Ok(owner) = hex::FromHex::from_hex(name) else { return Ok(0) };
-        let (mut deleted, mut from) = (0, None);
-        loop {
-            let (attachments, next) = self.store.attachments(from).await?;
-            for attachment in attachments.into_iter().filter(|attachment| attachment.is_attachment_of(&owner)) {
-                deleted += self.store.purge(attachment, until).await?;
+    /// Removes from this store what an erasure covers beside mail, except what the user has added after `until`. Returns
+    /// the number of deleted blobs.
+    pub(super) async fn erase_here(
+        self: &Arc<Self>,
+        subject: Subject<'_>,
+        erasure: &MailPurge,
+        until: Millis,
+    ) -> Result<u64, StoreError> {
+        let (cluster, mut deleted) = (&self.context.cluster, 0);
+        if let Subject::Devices(name) = subject {
+            let key = key_of(name);
+            if let Some(key) = key {
+                self.store.complete_belongings().await?;
+                for attachment in self.store.attachments_of(&key).await? {
+                    deleted += self.store.purge(attachment, until).await?;
+                }
+                deleted += self.erase_names(key, erasure).await?;
             }
-            let Some(next) = next else { return Ok(deleted) };
-            from = Some(next);
+            if let Some(profiles) = cluster.services.profiles.get() {
+                profiles.erase(&key.map_or_else(|| name.to_owned(), |key| ClientId(key).peer_id()), until).await?;
+            }
         }
+        cluster.records.erase(subject, until).await?;
+        Ok(deleted)
     }
 
-    /// Removes this store's records for a mailbox or a client, except those that the user has written after `until`.
-    pub(super) async fn erase_records(&self, subject: Subject<'_>, until: Millis) -> Result<(), StoreError> {
-        let cluster = &self.context.cluster;
-        let records = &cluster.records;
-        let mut blanks = Vec::new();
-        // Overwrite each record with a newer, empty version. If the record were deleted, replication would restore it
-        // from another store.
-        let mut blank = |record: Option<SharedRecord>, value: Bytes| {
-            let old = record.filter(|record| record.value != value && Epoch(record.version).time() <= until);
-            blanks.extend(old.map(|record| SharedRecord {
-                value,
-                version: record.version.saturating_add(1),
-                ..record
-            }));
+    /// Extends a client's recorded erasure, if it has one, to the names whose bindings have arrived since.
+    pub(super) async fn erase_later_names(self: &Arc<Self>, client_id: &str) -> Result<(), StoreError> {
+        let Some(key) = key_of(client_id) else { return Ok(()) };
+        let Some(erasure) = self.latest(Subject::Devices(client_id), |purge| purge.erases).await? else {
+            return Ok(());
         };
-        match subject {
-            Subject::Mailbox(mailbox) => {
-                for kind in [SUBSCRIPTION, REFUSED_SENDERS] {
-                    blank(records.fetch_here(kind, &hex::encode(mailbox.0)).await?, Bytes::new());
+        self.erase_names(key, &erasure).await.map(drop)
+    }
+
+    /// Erases those names of an erased key that have no such erasure here yet, and tells the other stores of them. The
+    /// future is boxed, because it applies further erasures.
+    fn erase_names<'a>(
+        self: &'a Arc<Self>,
+        key: [u8; 32],
+        of: &'a MailPurge,
+    ) -> BoxFuture<'a, Result<u64, StoreError>> {
+        async move {
+            let (mut names, mut deleted) = (Vec::new(), 0);
+            for (name, bound_at) in self.context.cluster.claims.names_of(&key).await? {
+                if bound_at.time().0 <= of.until_ms.max(of.your_until_ms) && self.is_only_name_of(&name, key).await? {
+                    names.push(name);
                 }
             }
-            Subject::Devices(name) => {
-                self.store.forget_devices(name).await?;
-                blank(records.fetch_here(PUSH_TOKENS, name).await?, "[]".into());
-                let is_own = |record: &SharedRecord| {
-                    proof::decode(&record.value, 0)
-                        .and_then(|proof| proof.owner)
-                        .is_some_and(|key| hex::encode(key.0) == name)
-                };
-                records
-                    .for_each_here(RECOVERY_PROOF, |record| {
-                        blank(Some(record).filter(is_own), proof::encode(None, None))
-                    })
-                    .await?;
-                if let Some(profiles) = cluster.services.profiles.get() {
-                    profiles.erase(name, until).await?;
+            for subject in subjects_of(&names) {
+                let erasure = MailPurge { until_ms: of.until_ms, epoch: of.epoch, erases: true, ..subject.purge() };
+                if self.latest(subject, |known| covers(known, &erasure)).await?.is_none() {
+                    deleted +=
+                        self.apply(&MailPurge { your_until_ms: of.your_until_ms, ..erasure.clone() }).await?.deleted;
+                    self.send_in_background(self.nodes.remotes().collect(), erasure);
                 }
             }
+            Ok(deleted)
         }
-        for some in blanks.chunks(PARALLEL) {
-            try_join_all(some.iter().map(|record| records.store(record.clone()))).await?;
-        }
-        Ok(())
+        .boxed()
+    }
+
+    /// Whether a name of `key` stands for no key or peer besides. Anybody can claim another user's id as a routing token
+    /// or a vault id, and erasing the claimant must not erase that user.
+    async fn is_only_name_of(&self, name: &Principal, key: [u8; 32]) -> Result<bool, StoreError> {
+        let (claims, text) = (&self.context.cluster.claims, name.token().unwrap_or(&name.name));
+        let is_other_key = match (name.kind, key_of(text)) {
+            (_, Some(named)) if named == key => true,
+            (Kind::Vault, Some(named)) => !claims.names_of(&named).await?.is_empty(),
+            (Kind::Vault, None) => ClientId::from_peer_id(text).is_some_and(|peer| peer.0 != key),
+            _ => false,
+        };
+        let client = claims.key_here(&Principal::mailbox_client(text)).await?;
+        Ok(!is_other_key && client.is_none_or(|client| client == key[..]))
+    }
+
+    /// Returns the recorded erasure of the user who has uploaded an attachment.
+    pub(super) async fn erasure_of_uploader(&self, mailbox: &MailboxKey) -> Result<Option<MailPurge>, StoreError> {
+        let (Some(uploader), prefix) = (mailbox.uploader(), Subject::Devices("").key()) else { return Ok(None) };
+        let Some(record) = belongings::list(&*self.store.records, uploader, &prefix).await?.pop() else {
+            return Ok(None);
+        };
+        self.latest(Subject::Devices(&String::from_utf8_lossy(&record[prefix.len()..])), |purge| purge.erases).await
     }
 }
 
-fn name_of(principal: &Principal) -> &str {
-    principal.token().unwrap_or(&principal.name)
+/// The key that a name is, if it is written as clients write their ids.
+fn key_of(name: &str) -> Option<[u8; 32]> {
+    FromHex::from_hex(name).ok().filter(|key: &[u8; 32]| hex::encode(key) == name)
+}
+
+/// What is kept under these names. A routing token has a mailbox, a vault has its phones, and a client id has both.
+fn subjects_of(names: &[Principal]) -> Vec<Subject<'_>> {
+    let mut subjects = Vec::new();
+    for name in names {
+        let mailbox = MailboxKey::blobs(name.token().unwrap_or(&name.name));
+        subjects.extend((name.kind == Kind::Mailbox).then_some(Subject::Mailbox(mailbox)));
+        subjects.extend(name.token().is_none().then_some(Subject::Devices(&name.name)));
+    }
+    subjects
 }

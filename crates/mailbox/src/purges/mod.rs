@@ -2,7 +2,7 @@
 //!
 //! A purge deletes the blobs that were stored up to a certain time. Clocks differ, so the sender converts that time to
 //! each receiver's clock, which is also the clock that timestamped the receiver's blobs. Each store keeps a record of
-//! the purge, and resends its records over every new link, which is how a store that was down catches up.
+//! the purge, and the stores compare these records after every new link, which is how one that was down catches up.
 //!
 //! A purge's *epoch* is a number that identifies it. A purge is *void* at a store where its [author] would have no
 //! access.
@@ -12,10 +12,13 @@
 //! | `records` | the durable records of purges |
 //! | `erase` | purges that also remove a user's records |
 //! | `send` | sends new and repeated purges to other nodes and clusters |
-//! | `resend` | brings a node or cluster up to date that may have missed purges |
+//! | `resend`, `older` | exchanges purges with the stores that may have missed some |
+//! | `recent` | the purges of the last few seconds |
 //! | `steps` | corrects the times of purges after this node's clock has jumped |
 
 mod erase;
+mod older;
+mod recent;
 mod records;
 mod resend;
 mod send;
@@ -27,8 +30,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::time::Instant;
 
 use self::send::Confirmations;
 use super::author;
@@ -36,6 +39,8 @@ use super::context::Context;
 use super::local_store::{LocalStore, SWEEP};
 use super::nodes::Nodes;
 use waystation_cluster::proto::{MailAuthor, MailPurge};
+use waystation_cluster::purges::PURGES;
+pub use waystation_cluster::purges::Subject;
 use waystation_domain::clock::Millis;
 use waystation_domain::mailbox::MailboxKey;
 use waystation_domain::principal::Principal;
@@ -43,19 +48,12 @@ use waystation_platform::time;
 use waystation_store::{Record, Records, StoreError};
 
 pub use erase::Erased;
-pub use records::Subject;
-use records::{MAX_KEPT, PREFIX, PurgeRecords, covers};
+use recent::Recent;
+use records::{PurgeRecords, covers};
 use steps::{ClockSteps, Clocks};
 
-/// How long a purge counts as recent. This is longer than its client waits for the answer.
-const RECENT: Duration = Duration::from_secs(5);
-
-/// Maximum number of recent purges that are remembered: some 300 KiB. Beyond it, a client may be told too few deleted
-/// blobs.
-const MAX_RECENT: usize = 1 << 12;
-
 /// Maximum number of purges in [`Purges::contested`], which then take about 400 KiB. When the limit is reached, all are
-/// dropped. Other nodes resend them over their next link.
+/// dropped. They are fetched again after the next link.
 const MAX_CONTESTED: usize = 1 << 10;
 
 /// How often the node checks whether its wall clock has jumped.
@@ -69,7 +67,7 @@ pub enum PurgeError {
     Store(#[from] StoreError),
     /// The purge is neither done everywhere, nor recorded for later.
     #[error(
-        "a node or cluster did not confirm the purge, and this node keeps {MAX_KEPT} purges already; repeat it when all \
+        "a node or cluster did not confirm the purge, and this node has no room to record it; repeat it when all \
          nodes and clusters are reachable"
     )]
     NotKept,
@@ -95,12 +93,10 @@ pub struct Purges {
     records: PurgeRecords,
     nodes: Arc<Nodes>,
     steps: Mutex<ClockSteps>,
-    /// Mailboxes that were purged here recently.
-    recent: Mutex<HashMap<MailboxKey, Instant>>,
-    /// When expired entries were last removed from `recent`.
-    swept: Mutex<Instant>,
-    /// The last time that a purge could not be added to `recent`, because the map was full.
-    overflowed: Mutex<Option<Instant>>,
+    recent: Mutex<Recent>,
+    /// Lets one purge of a mailbox run at a time, so that none reports before the other has counted. The locks are
+    /// striped by the first byte of the mailbox's key.
+    deleting: [tokio::sync::Mutex<()>; 256],
     /// Purges that are void here because this store binds their routing token to another key. They are kept because,
     /// after a partition, the author's binding may still arrive and win.
     contested: Mutex<HashMap<Principal, MailPurge>>,
@@ -120,8 +116,7 @@ impl Purges {
             nodes: nodes.clone(),
             steps: Mutex::new(ClockSteps::new(Clocks::read())),
             recent: Mutex::default(),
-            swept: Mutex::new(Instant::now()),
-            overflowed: Mutex::default(),
+            deleting: std::array::from_fn(|_| tokio::sync::Mutex::default()),
             contested: Mutex::default(),
         })
     }
@@ -132,23 +127,27 @@ impl Purges {
         if author::is_void(&self.context, author.as_ref()).await? {
             return Ok(0);
         }
-        Ok(self.purge_everywhere(subject, author, false).await?.deleted)
+        let epoch = self.next_epoch(&[subject]).await?;
+        Ok(self.purge_everywhere(MailPurge { epoch, author, ..subject.purge() }).await?.deleted)
     }
 
-    /// Creates a purge, applies it here, and sends it to all other stores and federated clusters. With `erases`, the
-    /// purge also removes the user's records. Fails if a store has not confirmed the purge and it cannot be recorded.
-    async fn purge_everywhere(
-        self: &Arc<Self>,
-        subject: Subject<'_>,
-        author: Option<MailAuthor>,
-        erases: bool,
-    ) -> Result<Confirmations, PurgeError> {
-        let now = time::now();
+    /// Returns the epoch for a new purge. It exceeds all known epochs of the subjects, because older releases order
+    /// purges by epoch. A random increment keeps two nodes that know the same purges from choosing the same epoch.
+    async fn next_epoch(&self, subjects: &[Subject<'_>]) -> Result<u64, StoreError> {
+        let mut last = time::now().0 << 16;
+        for subject in subjects {
+            last = self.records.of(*subject).await?.iter().map(|purge| purge.epoch).fold(last, u64::max);
+        }
+        Ok(last.saturating_add(1 + u64::from(rand::random::<u16>() >> 1)))
+    }
+
+    /// Dates a new purge, applies it here, and sends it to all other stores and federated clusters. Fails if a store
+    /// has not confirmed the purge and it cannot be recorded.
+    async fn purge_everywhere(self: &Arc<Self>, purge: MailPurge) -> Result<Confirmations, PurgeError> {
+        let purge = MailPurge { until_ms: time::now().0, ..purge };
         // Fix the cutoff now, as the other nodes will. Blobs that arrive later must survive, because their senders are
         // told `Stored`.
         let your_until_ms = self.cutoff().await?.0;
-        let epoch = next_epoch(&self.records.of(subject).await?, now);
-        let purge = MailPurge { until_ms: now.0, epoch, author, erases, ..subject.purge() };
         let here = self.apply(&MailPurge { your_until_ms, ..purge.clone() }).await?;
         let elsewhere = self.purge_at(self.nodes.remotes().collect(), &purge, Duration::ZERO).await;
         self.pass_on_through_clusters(&purge, &elsewhere);
@@ -169,7 +168,7 @@ impl Purges {
 
     /// Applies a purge to this node's store and records it, unless it is void here. A repeated purge deletes nothing if
     /// the same purge, or a later one of the same mailboxes, has already been applied.
-    pub async fn apply(&self, purge: &MailPurge) -> Result<Purged, StoreError> {
+    pub async fn apply(self: &Arc<Self>, purge: &MailPurge) -> Result<Purged, StoreError> {
         let Some(subject) = Subject::of(purge) else { return Ok(Purged::NOTHING) };
         if let Subject::Mailbox(mailbox) = subject
             && purge.released
@@ -187,20 +186,16 @@ impl Purges {
         let until = self.steps.lock().undo_forward_steps(Millis(purge.until_ms));
         let mut deleted = 0;
         if is_covered.is_none() || purge.your_until_ms > 0 {
-            deleted += self.delete(subject, until.max(Millis(purge.your_until_ms))).await?;
+            deleted += self.delete(subject, &purge, until.max(Millis(purge.your_until_ms))).await?;
         }
         if is_covered.as_ref().is_some_and(|known| known.epoch == purge.epoch) {
             return Ok(Purged { deleted, is_safe: true });
         }
-        if purge.erases {
-            deleted += self.erase_attachments(subject, until.max(Millis(purge.your_until_ms))).await?;
-            self.erase_records(subject, until.max(Millis(purge.your_until_ms))).await?;
-        }
         let is_safe = self.records.add(subject, &purge).await?;
         if is_safe && is_covered.is_none() {
-            // Delete once more. A blob that was moved here between the first deletion and the record was not recognized
-            // as purged.
-            deleted += self.delete(subject, until).await?;
+            // Delete once more. A blob or a record that was moved here between the first deletion and the purge's record
+            // was not recognized as purged.
+            deleted += self.delete(subject, &purge, until).await?;
         }
         Ok(Purged { deleted, is_safe })
     }
@@ -224,14 +219,21 @@ impl Purges {
         Ok(!is_void().await?)
     }
 
-    /// Retries the contested purge of a name, if there is one, because the name is now bound to another key.
-    pub fn owner_changed(self: &Arc<Self>, name: &Principal) {
-        let Some(purge) = self.contested.lock().remove(name) else { return };
+    /// Applies the purges that concern a name now that it is bound to `key`: its contested purge, and the key's erasure.
+    pub fn owner_changed(self: &Arc<Self>, name: &Principal, key: &Bytes) {
+        let (contested, client_id) = (self.contested.lock().remove(name), hex::encode(key));
+        if contested.is_none() && (key.is_empty() || *name.name == client_id) {
+            return;
+        }
         let this = self.clone();
         self.context.until_stopped(async move {
-            if let Err(error) = this.apply(&purge).await {
-                this.context.store_failed("purge", &error);
-            }
+            let applied = async {
+                if let Some(purge) = contested {
+                    this.apply(&purge).await?;
+                }
+                this.erase_later_names(&client_id).await
+            };
+            applied.await.unwrap_or_else(|error| this.context.store_failed("purge", &error));
         });
     }
 
@@ -246,8 +248,8 @@ impl Purges {
 
     /// Applies the purges in a record that is imported from another store. Their times must already be converted to
     /// this node's clock. Returns false if the record is not a purge record.
-    pub async fn move_in(&self, key: &[u8], record: &Record) -> Result<bool, StoreError> {
-        if !key.starts_with(PREFIX) {
+    pub async fn move_in(self: &Arc<Self>, key: &[u8], record: &Record) -> Result<bool, StoreError> {
+        if !key.starts_with(PURGES) {
             return Ok(false);
         }
         for purge in records::decode(&record.value) {
@@ -256,45 +258,44 @@ impl Purges {
         Ok(true)
     }
 
-    async fn delete(&self, subject: Subject<'_>, until: Millis) -> Result<u64, StoreError> {
+    /// Deletes what a purge covers in this store up to `until`, and returns the number of blobs to report.
+    async fn delete(
+        self: &Arc<Self>,
+        subject: Subject<'_>,
+        purge: &MailPurge,
+        until: Millis,
+    ) -> Result<u64, StoreError> {
         let mailboxes = match subject {
             Subject::Mailbox(mailbox) => vec![mailbox],
             Subject::Devices(client) => self.store.device_mailboxes(client).await?,
         };
         let mut deleted = 0;
-        for mailbox in mailboxes {
-            self.remember(mailbox);
-            deleted += self.store.purge(mailbox, until).await?;
+        for mailbox in &mailboxes {
+            let _deleting = self.deleting[usize::from(mailbox.0[0])].lock().await;
+            self.recent.lock().add(*mailbox, purge.epoch);
+            let count = self.store.purge(*mailbox, until).await?;
+            deleted += self.recent.lock().count(mailbox, purge, count);
+        }
+        if let Subject::Devices(client) = subject
+            && !mailboxes.is_empty()
+        {
+            self.store.forget_devices(client).await?;
+        }
+        if purge.erases {
+            deleted += self.erase_here(subject, purge, until).await?;
         }
         Ok(deleted)
-    }
-
-    /// Adds a mailbox to the recently purged ones.
-    fn remember(&self, mailbox: MailboxKey) {
-        let mut recent = self.recent.lock();
-        let now = Instant::now();
-        // A region that catches up applies thousands of purges a second, so the map is not swept for each of them.
-        let mut swept = self.swept.lock();
-        if now.duration_since(*swept) >= RECENT / 16 {
-            recent.retain(|_, since| now.duration_since(*since) < RECENT);
-            *swept = now;
-        }
-        if recent.len() < MAX_RECENT {
-            recent.insert(mailbox, now);
-        } else {
-            *self.overflowed.lock() = Some(now);
-        }
     }
 
     /// Whether a mailbox was purged here so recently that other nodes may still have to delete its blobs, and count
     /// them for the client.
     pub fn is_recent(&self, mailbox: &MailboxKey) -> bool {
-        self.recent.lock().get(mailbox).is_some_and(|since| since.elapsed() < RECENT)
+        self.recent.lock().contains(mailbox)
     }
 
     /// Like [`Purges::is_recent`], and also true while there are too many recent purges to remember them all.
     pub fn may_be_recent(&self, mailbox: &MailboxKey) -> bool {
-        self.is_recent(mailbox) || self.overflowed.lock().is_some_and(|since| since.elapsed() < RECENT)
+        self.recent.lock().may_contain(mailbox)
     }
 
     /// Returns the latest recorded purge of these mailboxes that satisfies `matters` and is not void. This reads one
@@ -315,8 +316,14 @@ impl Purges {
     /// Returns the time up to which a mailbox has been purged, as far as this node knows. For a device's mailbox,
     /// `client` is the id of the client that the device belongs to.
     pub async fn purged_until(&self, mailbox: &MailboxKey, client: Option<&str>) -> Result<Millis, StoreError> {
+        Ok(Millis(self.all_of(mailbox, client).await?.iter().map(|purge| purge.until_ms).max().unwrap_or(0)))
+    }
+
+    /// Returns the latest purge of a mailbox, and for an attachment also the erasure of the user who has uploaded it.
+    pub async fn all_of(&self, mailbox: &MailboxKey, client: Option<&str>) -> Result<Vec<MailPurge>, StoreError> {
         let subject = client.map_or(Subject::Mailbox(*mailbox), Subject::Devices);
-        Ok(Millis(self.latest(subject, |_| true).await?.map_or(0, |purge| purge.until_ms)))
+        let (purge, erasure) = tokio::try_join!(self.latest(subject, |_| true), self.erasure_of_uploader(mailbox))?;
+        Ok(purge.into_iter().chain(erasure).collect())
     }
 
     /// Returns the author of the latest purge of a mailbox, even if that purge is void.
@@ -345,11 +352,4 @@ impl Purges {
         steps.observe(clocks);
         clocks
     }
-}
-
-/// Returns the epoch for a new purge. It exceeds all `known` epochs, because older releases order purges by epoch. A
-/// random increment keeps two nodes that know the same purges from choosing the same epoch.
-fn next_epoch(known: &[MailPurge], now: Millis) -> u64 {
-    let last = known.iter().map(|purge| purge.epoch).fold(now.0 << 16, u64::max);
-    last.saturating_add(1 + u64::from(rand::random::<u16>() >> 1))
 }

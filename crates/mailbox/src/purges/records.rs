@@ -3,68 +3,32 @@
 //!
 //! Each mailbox has one record, which holds the latest purge of each [author](crate::author). Keeping only the
 //! latest purge overall would not do: a stranger's purge could replace the rightful owner's, and later turn out to be
-//! void. The record's value begins with the latest purge, which is the only one that older releases read.
+//! void. For the same reason an erasure stays beside later purges, which do less. The record's value begins with the
+//! latest purge, which is the only one that the oldest releases read.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use futures::stream::BoxStream;
-use futures::{StreamExt, TryStreamExt, future, stream};
 use prost::Message;
 
 use super::steps::Clocks;
 use crate::MAX_PURGE_AUTHORS;
 use crate::context::Context;
-use crate::nodes::convert;
+use waystation_cluster::belongings;
 use waystation_cluster::proto::MailPurge;
+use waystation_cluster::purges::{PURGES, Subject};
 use waystation_domain::clock::Millis;
-use waystation_domain::mailbox::MailboxKey;
 use waystation_platform::time;
-use waystation_store::{Applied, Record, RecordKind, Records, StoreError, Write};
+use waystation_store::{Applied, MAX_PAGE_RECORDS, Record, Records, StoreError};
 
-/// The number of records that are read, and resent to another node or cluster, at a time. It is a quarter of the
-/// concurrent requests that a federated cluster allows each caller.
-pub const PAGE: usize = 64;
+/// A store takes this many records however small or full it is: some 40 MiB.
+pub const MIN_KEPT: usize = 1 << 17;
 
-/// Maximum number of records: some 40 MiB. Beyond it, a purge fails unless all stores confirm it.
-pub const MAX_KEPT: usize = 1 << 17;
-
-pub const PREFIX: &[u8] = RecordKind::Purge.prefix().as_bytes();
-
-/// The mailboxes that one purge empties.
-#[derive(Debug, Clone, Copy)]
-pub enum Subject<'a> {
-    Mailbox(MailboxKey),
-    /// The mailboxes of all devices of this client.
-    Devices(&'a str),
-}
-
-impl<'a> Subject<'a> {
-    /// Returns the mailboxes that a purge applies to, or `None` if it specifies none.
-    pub fn of(purge: &'a MailPurge) -> Option<Self> {
-        match purge.devices_of.as_str() {
-            "" => convert::mailbox_from(&purge.mailbox).map(Self::Mailbox),
-            client => Some(Self::Devices(client)),
-        }
-    }
-
-    /// Returns a purge of these mailboxes with all other fields empty.
-    pub(super) fn purge(self) -> MailPurge {
-        match self {
-            Self::Mailbox(mailbox) => MailPurge { mailbox: convert::mailbox(&mailbox), ..MailPurge::default() },
-            Self::Devices(client) => MailPurge { devices_of: client.to_owned(), ..MailPurge::default() },
-        }
-    }
-
-    fn key(self) -> Bytes {
-        match self {
-            Self::Mailbox(mailbox) => [PREFIX, b"mailbox/", hex::encode(mailbox.0).as_bytes()].concat().into(),
-            Self::Devices(client) => [PREFIX, b"devices/", client.as_bytes()].concat().into(),
-        }
-    }
-}
+/// Beyond that, it takes one record for so many bytes of its storage quota, while its disk has room. If it takes no
+/// more, a purge fails unless all stores confirm it.
+const QUOTA_PER_RECORD: u64 = 1 << 10;
 
 /// The earlier purges in a record. They are appended to the encoded latest purge, under a field number that `MailPurge`
 /// reserves, so that older releases skip them.
@@ -92,16 +56,8 @@ impl PurgeRecords {
         Ok(record.map(|record| decode(&record.value)).unwrap_or_default())
     }
 
-    /// Reads all records, a page at a time.
-    pub fn pages(&self) -> BoxStream<'_, Result<Vec<(Bytes, Record)>, StoreError>> {
-        let pages = stream::try_unfold(None, move |mut after| async move {
-            Ok(self.records.next_page(PREFIX, &mut after, PAGE).await?.map(|page| (page, after)))
-        });
-        pages.boxed()
-    }
-
     /// Records a purge, unless the same or a later purge by its author is already recorded. Returns false if that needs
-    /// a new record and there are already [`MAX_KEPT`].
+    /// a new record and there is no room for one.
     pub async fn add(&self, subject: Subject<'_>, purge: &MailPurge) -> Result<bool, StoreError> {
         let key = subject.key();
         loop {
@@ -110,25 +66,37 @@ impl PurgeRecords {
             if purges.iter().any(|known| known.author == purge.author && covers(known, purge)) {
                 return Ok(true);
             }
-            if expected.is_none() && self.kept.fetch_add(1, Ordering::Relaxed) >= MAX_KEPT {
+            if expected.is_none() && !self.has_room(self.kept.fetch_add(1, Ordering::Relaxed)) {
                 self.context.metrics.drop_one("mailbox", "purges_kept");
                 return Ok(false);
             }
-            purges.retain(|known| known.author != purge.author);
+            let does_more = |known: &MailPurge| match (known.erases, purge.erases) {
+                (false, true) => known.until_ms > purge.until_ms,
+                (erased, erases) => erased && !erases,
+            };
+            purges.retain(|known| known.author != purge.author || does_more(known));
             // A purge without an author is never void, so it is the last to be evicted.
             purges.sort_by_key(|known| known.author.is_some());
             purges.truncate(MAX_PURGE_AUTHORS - 1);
             purges.insert(0, MailPurge { your_until_ms: 0, pass_on: false, ..purge.clone() });
-            let write = Write::PutIf { key: key.clone(), expected, record: self.encode(purges) };
-            if self.records.apply(vec![write], time::now()).await? == Applied::Done {
+            let writes = belongings::replace(key.clone(), expected, self.encode(purges));
+            if self.records.apply(writes, time::now()).await? == Applied::Done {
                 return Ok(true);
             }
         }
     }
 
+    fn has_room(&self, kept: usize) -> bool {
+        kept < MIN_KEPT
+            || ((kept as u64) < self.context.quota().total_bytes / QUOTA_PER_RECORD && self.records.admits(0, false))
+    }
+
     /// Recounts the records. This is needed regularly, because records expire without updating the count.
     pub async fn count(&self) -> Result<(), StoreError> {
-        let count = self.pages().try_fold(0, |count, page| future::ok(count + page.len())).await?;
+        let (mut count, mut after) = (0, None);
+        while let Some(page) = self.records.next_page(PURGES, &mut after, MAX_PAGE_RECORDS).await? {
+            count += page.len();
+        }
         self.kept.store(count, Ordering::Relaxed);
         Ok(())
     }
@@ -160,10 +128,12 @@ pub fn decode(value: &Bytes) -> Vec<MailPurge> {
     purges.filter(|purge| Subject::of(purge).is_some()).map(correct).collect()
 }
 
-/// Whether the recorded purge `known` makes `other` redundant, because it is the same purge or a later one.
+/// Whether the recorded purge `known` makes `other` redundant, because it is the same purge or a later one. Only an
+/// erasure covers an erasure.
 ///
 /// Purges are ordered by their times, which are both by this node's clock. Epochs come from any node's clock, so they
 /// only identify a purge. A recorded time in the future stems from a wrong clock, and does not count as later.
 pub fn covers(known: &MailPurge, other: &MailPurge) -> bool {
-    known.epoch == other.epoch || (other.until_ms..=time::now().0).contains(&known.until_ms)
+    (known.erases || !other.erases)
+        && (known.epoch == other.epoch || (other.until_ms..=time::now().0).contains(&known.until_ms))
 }

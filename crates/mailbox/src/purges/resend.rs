@@ -1,59 +1,184 @@
-//! Exchanges recorded purges with a node or federated cluster that may have missed them.
+//! Exchanges recorded purges with the stores that may have missed them, by a
+//! [comparison](waystation_cluster::comparison).
 //!
-//! A node gets all of them. A cluster is far away, so it gets only those that a
-//! [comparison](waystation_cluster::copies) finds missing there.
+//! A federated cluster is sent the purges that it lacks. Within a cluster, each node fetches those that it lacks, so it
+//! knows when it has them all. Until then, a delivery fetches the purges of its own mailbox first.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt, stream};
-use tokio::sync::oneshot;
+use tokio::sync::{Mutex, oneshot};
+use tokio::time::{Instant, sleep};
 
-use super::Purges;
-use super::records::{self, PAGE};
-use crate::nodes::{Remote, confirmed};
-use crate::{ClusterName, author};
-use waystation_cluster::federation_api::PurgeHandler;
-use waystation_cluster::links::LinkRefused;
-use waystation_cluster::proto::MailPurge;
+use super::{Purges, Subject, records};
+use crate::author;
+use crate::nodes::{NODE_TIMEOUT, Remote};
+use waystation_cluster::capabilities::Capability;
+use waystation_cluster::comparison::{CompareError, Comparison, Direction, Other, PAGE_TIMEOUT, ask_node};
+use waystation_cluster::links::{AskError, LinkRefused};
+use waystation_cluster::proto::{CompareRows, MailPurge, RowsCompared, frame::Body, reply};
+use waystation_cluster::purges::{PURGES, PurgeHandler};
 use waystation_domain::clock::Millis;
-use waystation_store::StoreError;
+use waystation_domain::ids::{NodeRun, StoreId};
+use waystation_platform::backoff::Backoff;
+use waystation_store::{Record, StoreError};
+
+/// The number of purges that are sent or applied at once. It is a quarter of the concurrent requests that a federated
+/// cluster allows each caller.
+const PARALLEL: usize = 64;
+
+/// Backoff (first and longest delay) for repeating a page that has failed.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+
+/// How long a delivery asks a live node for the purges of its mailbox before it backs off, and the delay between two
+/// attempts.
+const LEARN_TIMEOUT: Duration = Duration::from_secs(5);
+const LEARN_DELAY: Duration = Duration::from_millis(50);
+
+/// The other side of a comparison of purges.
+struct Exchange<'a> {
+    purges: &'a Arc<Purges>,
+    with: &'a Remote,
+    /// The timeout of a request to a node.
+    timeout: Duration,
+    /// Lets only one of the pages in flight send its purges at a time.
+    sending: Mutex<()>,
+}
 
 impl Purges {
-    /// Resends the recorded purges to a node or cluster whose link is new. Does nothing for a node that shares this
-    /// node's store.
-    pub async fn repeat(&self, to: &Remote) -> Result<(), LinkRefused> {
-        let mut pages = match to {
-            Remote::Cluster(cluster) => self.context.cluster.copies.lacking_purges(cluster),
-            _ if self.nodes.is_sibling(to) => return Ok(()),
-            _ => self.records.pages(),
-        };
-        loop {
-            let page = match pages.try_next().await {
-                Ok(Some(page)) => page,
-                Ok(None) => return Ok(()),
-                Err(error) => {
-                    self.context.store_failed("purges", &error);
-                    // Return an error so that the resync is retried. Damage is the exception: it is permanent, and
-                    // endless retries would block all other exchange with the receiver.
-                    return if error.is_damage() { Ok(()) } else { Err(LinkRefused::Full) };
-                }
-            };
-            for some in page.chunks(PAGE) {
-                // Read the receiver's clock once, so that these purges all find the reading cached.
-                confirmed(self.nodes.clock(to, None).await)?;
-                let pass_on = matches!(to, Remote::Cluster(_)) && !self.clusters().all(|one| self.nodes.is_live(&one));
-                let asked = some.iter().map(|(_, record)| async move {
-                    for purge in records::decode(&record.value) {
-                        confirmed(self.send(to, None, &MailPurge { pass_on, ..purge }).await)?;
-                    }
-                    Ok(())
-                });
-                join_all(asked).await.into_iter().collect::<Result<(), LinkRefused>>()?;
+    /// Sends a federated cluster the purges that it lacks, or fetches those of a node that this store lacks.
+    pub async fn resync(self: &Arc<Self>, with: &Remote) -> bool {
+        if let Remote::Node(node) = with {
+            let has_all = self.nodes.pending.has_purges_of(node);
+            has_all.store(self.compare(with, Direction::Fetch).await.is_ok(), Ordering::Relaxed);
+        } else {
+            // A cluster whose link has ended is compared again over the next one.
+            self.compare(with, Direction::Send).await.unwrap_or_default();
+        }
+        true
+    }
+
+    /// Compares all purges with a remote, and repeats each page that fails for as long as the remote is live.
+    pub(super) async fn compare(self: &Arc<Self>, with: &Remote, direction: Direction) -> Result<(), LinkRefused> {
+        let prepare = if matches!(with, Remote::Node(_)) { Comparison::with_node } else { Comparison::with_cluster };
+        let mut comparison = prepare(&self.context.cluster.rows, PURGES.into(), direction);
+        let other = Exchange { purges: self, with, timeout: PAGE_TIMEOUT, sending: Mutex::new(()) };
+        let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
+        while self.nodes.is_live(with) {
+            match comparison.run(&other).await {
+                Ok(()) => return Ok(()),
+                Err(error) if self.is_permanent(&error) => return Ok(()),
+                Err(_) => backoff.wait().await,
             }
         }
+        Err(LinkRefused::Gone)
+    }
+
+    /// Logs a failure of this node's store, and returns whether it is damage. Retrying that would hold up all other
+    /// exchange with the remote for good.
+    fn is_permanent(&self, error: &CompareError) -> bool {
+        let CompareError::Store(error) = error else { return false };
+        self.context.store_failed("purges", error);
+        error.is_damage()
+    }
+
+    /// Applies the purges of these subjects that other stores know and this one may have missed. Returns false if a live
+    /// node has not told them in time. A store that is down or cannot be reached is not waited for.
+    pub async fn learn(self: &Arc<Self>, subjects: &[Subject<'_>]) -> bool {
+        let stores = if subjects.is_empty() { Vec::new() } else { self.nodes.other_stores() };
+        let open = stores.iter().filter(|(_, node)| !self.nodes.pending.has_purges_of(node).load(Ordering::Relaxed));
+        let learnt = open.map(|(store, _)| Box::pin(self.learn_from(store, subjects))).collect::<Vec<_>>();
+        !join_all(learnt).await.contains(&false)
+    }
+
+    async fn learn_from(self: &Arc<Self>, store: &StoreId, subjects: &[Subject<'_>]) -> bool {
+        let (cluster, deadline) = (&self.context.cluster, Instant::now() + LEARN_TIMEOUT);
+        let is_open = |node: &NodeRun| {
+            !self.nodes.pending.has_purges_of(node).load(Ordering::Relaxed) && !cluster.links.is_silent(node)
+        };
+        while let Some(node) = self.nodes.node_of(store).filter(is_open).map(Remote::Node) {
+            if Instant::now() >= deadline {
+                return false;
+            }
+            let has_learnt = match self.nodes.has(&node, Capability::ComparesRows) {
+                // While this node's database is stalled, the delivery holds back whatever may have been purged.
+                true => cluster.unless_stalled(self.fetch(&node, subjects)).await.unwrap_or(true),
+                false => self.has_older_sent_all(&node).await,
+            };
+            if has_learnt {
+                break;
+            }
+            sleep(LEARN_DELAY).await;
+        }
+        true
+    }
+
+    /// Makes one attempt to fetch a node's purges of these subjects. Returns false if another is needed.
+    async fn fetch(self: &Arc<Self>, from: &Remote, subjects: &[Subject<'_>]) -> bool {
+        let other = Exchange { purges: self, with: from, timeout: NODE_TIMEOUT, sending: Mutex::new(()) };
+        for key in subjects.iter().map(|subject| subject.key()).collect::<Vec<_>>() {
+            // A comparison covers the keys after its prefix. Names have 64 digits, so no other shares all but the last.
+            let prefix = key.slice(..key.len() - 1);
+            match Comparison::with_node(&self.context.cluster.rows, prefix, Direction::Fetch).run(&other).await {
+                // A node whose store fails counts as one that is down.
+                Ok(()) | Err(CompareError::Other(AskError::Failed(_))) => {}
+                Err(error) if self.is_permanent(&error) => {}
+                Err(_) => return false,
+            }
+        }
+        true
+    }
+}
+
+#[async_trait]
+impl Other for Exchange<'_> {
+    type Error = CompareError;
+
+    async fn ask(&self, request: CompareRows) -> Result<Option<RowsCompared>, CompareError> {
+        let Purges { context, nodes, .. } = &**self.purges;
+        match self.with {
+            Remote::Node(node) if nodes.has(self.with, Capability::ComparesRows) => {
+                Ok(Some(ask_node(&context.cluster.links, node, request, self.timeout).await?))
+            }
+            Remote::Cluster(cluster)
+                if context.federation().and_then(|all| all.takes_copies(cluster)) == Some(true) =>
+            {
+                match nodes.ask(self.with, Body::CompareRows(request)).await {
+                    Ok(reply::Body::RowsCompared(compared)) => Ok(Some(compared).filter(|it| it.knows_purges)),
+                    Ok(_) | Err(AskError::Failed(_)) => Ok(None),
+                    Err(error) => Err(error.into()),
+                }
+            }
+            // The node may have left the view, and then its capabilities are unknown.
+            _ if !nodes.is_live(self.with) => Err(CompareError::Outdated),
+            _ => Ok(None),
+        }
+    }
+
+    async fn send(&self, rows: Vec<(Bytes, Record)>) -> Result<(), CompareError> {
+        let (purges, to, _sending) = (self.purges, self.with, self.sending.lock().await);
+        for some in rows.chunks(PARALLEL) {
+            // Read the receiver's clock once, so that these purges all find the reading cached.
+            purges.nodes.clock(to, None).await?;
+            let pass_on = matches!(to, Remote::Cluster(_)) && !purges.clusters().all(|one| purges.nodes.is_live(&one));
+            let asked = some.iter().map(|(_, record)| async move {
+                for purge in records::decode(&record.value) {
+                    purges.send(to, None, &MailPurge { pass_on, ..purge }).await?;
+                }
+                Ok(())
+            });
+            join_all(asked).await.into_iter().collect::<Result<(), AskError>>()?;
+        }
+        Ok(())
+    }
+
+    async fn merge(&self, fetched: RowsCompared) -> Result<(), CompareError> {
+        if self.purges.clone().import(self.with, fetched.purges).await { Ok(()) } else { Err(AskError::Busy.into()) }
     }
 }
 
@@ -73,18 +198,24 @@ impl PurgeHandler for Purges {
         Ok(valid)
     }
 
-    async fn import(self: Arc<Self>, from: &ClusterName, purges: Vec<MailPurge>) -> bool {
-        let Ok(clock) = self.nodes.clock(&Remote::Cluster(from.clone()), None).await else { return false };
-        let (this, (sender, is_done)) = (self.clone(), oneshot::channel());
+    async fn import(self: Arc<Self>, from: &Remote, purges: Vec<MailPurge>) -> bool {
+        let Ok(clock) = self.nodes.clock(from, None).await else { return false };
+        let (this, is_federated, (sender, is_done)) =
+            (self.clone(), matches!(from, Remote::Cluster(_)), oneshot::channel());
         // The task outlives the link, because a purge that is recorded here must reach the other stores as well.
         self.context.until_stopped(async move {
             let this = &this;
-            let applied = stream::iter(purges).map(Ok).try_for_each_concurrent(PAGE, |purge| async move {
+            let applied = stream::iter(purges).map(Ok).try_for_each_concurrent(PARALLEL, |purge| async move {
                 let until_ms = Millis(purge.until_ms).shifted(clock.offset.high().saturating_neg()).0;
-                this.apply_in_cluster(&MailPurge { until_ms, ..purge }).await.map(drop)
+                let purge = MailPurge { until_ms, ..purge };
+                if is_federated { this.apply_in_cluster(&purge).await } else { this.apply(&purge).await }.map(drop)
             });
             let _ = sender.send(applied.await.inspect_err(|error| this.context.store_failed("purge", error)).is_ok());
         });
         is_done.await == Ok(true)
+    }
+
+    async fn erased_until(&self, subject: Subject<'_>) -> Result<Option<Millis>, StoreError> {
+        Ok(self.latest(subject, |purge| purge.erases).await?.map(|erasure| Millis(erasure.until_ms)))
     }
 }

@@ -112,7 +112,7 @@ impl Purges {
         self.context.federation().into_iter().flat_map(|federation| federation.all_clusters()).map(Remote::Cluster)
     }
 
-    fn send_in_background(self: &Arc<Self>, to: Vec<Remote>, purge: MailPurge) {
+    pub(super) fn send_in_background(self: &Arc<Self>, to: Vec<Remote>, purge: MailPurge) {
         let this = self.clone();
         // One attempt is enough, because the node that created the purge keeps retrying these stores itself.
         self.context.until_stopped(async move {
@@ -128,7 +128,7 @@ impl Purges {
             let answer = answer.ok().and_then(Result::ok);
             if answer.is_none() && self.nodes.is_live(remote) {
                 match remote {
-                    Remote::Cluster(_) => self.nodes.pending.cluster_purges.request(remote.clone()),
+                    Remote::Cluster(_) => self.nodes.pending.purges.request(remote.clone()),
                     _ => self.nodes.pending.link_up(remote.clone()),
                 }
             }

@@ -8,12 +8,11 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, OptionFuture};
 
 use super::*;
-use crate::ClusterName;
 use crate::context::tests::{bind, context};
-use crate::nodes::Remote;
 use crate::nodes::convert;
 use crate::parts::Parts;
-use waystation_cluster::links::LinkRefused;
+use waystation_cluster::purges::PurgeHandler;
+use waystation_domain::mailbox::attachment::OwnerHash;
 use waystation_domain::mailbox::{MessageKey, Quota, SenderKey};
 use waystation_store::testing::Hooks;
 use waystation_store::{Mailboxes, MemoryMailboxes, MemoryRecords, Moment, NewBlob, Put, RecordKind};
@@ -167,7 +166,7 @@ async fn a_purge_of_a_stranger_does_not_replace_that_of_the_owner() {
 #[tokio::test]
 async fn older_releases_read_the_latest_purge_of_a_record_and_their_records_are_read() {
     use prost::Message;
-    let (node, key) = (Node::new(), [PREFIX, b"mailbox/", hex::encode(MailboxKey::blobs("m").0).as_bytes()].concat());
+    let (node, key) = (Node::new(), [PURGES, b"mailbox/", hex::encode(MailboxKey::blobs("m").0).as_bytes()].concat());
     let older = MailPurge { until_ms: node.at(1).0, epoch: 1, ..subject().purge() };
     node.records.put(key.clone().into(), Record::lasting(older.encode_to_vec()), time::now()).await.unwrap();
     assert_eq!(node.purged_until().await, node.at(1));
@@ -183,7 +182,7 @@ async fn the_purge_of_a_key_is_applied_when_that_key_wins_its_token() {
     bind(&node.parts.context, &token, 2, 20).await;
     assert_eq!(node.apply(2, 1, by(Some(1))).await, 0);
     bind(&node.parts.context, &token, 1, 10).await;
-    node.parts.purges.owner_changed(&token);
+    node.parts.purges.owner_changed(&token, &vec![1; 32].into());
     let is_deleted = async {
         while node.parts.store.blobs.usage().await.unwrap().blobs > 0 {
             tokio::task::yield_now().await;
@@ -195,7 +194,7 @@ async fn the_purge_of_a_key_is_applied_when_that_key_wins_its_token() {
 #[tokio::test]
 async fn a_purge_that_cannot_be_kept_fails_while_a_store_is_down() {
     let node = Node::new();
-    node.parts.purges.records.kept.store(MAX_KEPT, Ordering::Relaxed);
+    node.parts.purges.records.kept.store(usize::MAX / 2, Ordering::Relaxed);
     node.put(1).await;
     assert_eq!(node.parts.purges.purge(subject(), None).await, Ok(1));
     let seen = format!("{}down", RecordKind::SeenStore.prefix());
@@ -206,21 +205,45 @@ async fn a_purge_that_cannot_be_kept_fails_while_a_store_is_down() {
 }
 
 #[tokio::test]
-async fn purges_that_cannot_be_read_stay_owed() {
-    let before_scan = |_: &[u8]| std::future::ready(Err::<(), _>(StoreError::Stopped)).boxed();
-    let node = Node::with(Arc::new((MemoryRecords::new(1 << 20), before_scan)));
-    assert_eq!(node.parts.purges.repeat(&Remote::Cluster(ClusterName("eu".into()))).await, Err(LinkRefused::Full));
+async fn the_number_of_purges_follows_the_storage_quota() {
+    let node = Node::new();
+    node.parts.purges.records.kept.store(1_000_000, Ordering::Relaxed);
+    assert_eq!(node.parts.purges.apply(&subject().purge()).await, Ok(Purged { deleted: 0, is_safe: true }));
 }
 
 #[tokio::test]
-async fn every_mailbox_may_be_purged_while_there_are_more_recent_purges_than_are_remembered() {
-    let blobs: Arc<dyn Mailboxes> = Arc::new(MemoryMailboxes::new());
-    let purges = purges(&blobs, |_| async {}.boxed());
-    let (further, untouched) = (MailboxKey::blobs("further"), MailboxKey::blobs("untouched"));
-    let earlier = (0..MAX_RECENT).map(|number| (MailboxKey::blobs(&number.to_string()), Instant::now()));
-    purges.recent.lock().extend(earlier);
-    assert!(!purges.may_be_recent(&untouched));
-    purges.purge(Subject::Mailbox(further), None).await.unwrap();
-    assert_eq!(purges.recent.lock().len(), MAX_RECENT);
-    assert!(purges.may_be_recent(&further) && purges.may_be_recent(&untouched));
+async fn an_erasure_is_kept_beside_an_earlier_or_a_later_purge() {
+    for order in [[(1, true), (2, false)], [(2, false), (1, true)]] {
+        let node = Node::new();
+        for (second, erases) in order {
+            let purge = MailPurge { until_ms: node.at(second).0, epoch: second, erases, ..subject().purge() };
+            node.parts.purges.apply(&purge).await.unwrap();
+        }
+        assert_eq!(node.parts.purges.erased_until(subject()).await, Ok(Some(node.at(1))));
+        assert_eq!(node.purged_until().await, node.at(2));
+    }
+}
+
+#[tokio::test]
+async fn an_erasure_finds_all_names_of_a_key_without_reading_those_of_other_users() {
+    let scans = Arc::new(Mutex::new(Vec::new()));
+    let seen = scans.clone();
+    let before_scan = move |prefix: &[u8]| {
+        seen.lock().push(prefix.to_vec());
+        std::future::ready(Ok::<_, StoreError>(())).boxed()
+    };
+    let (node, key) = (Node::with(Arc::new((MemoryRecords::new(1 << 20), before_scan))), [1; 32]);
+    bind(&node.parts.context, &Principal::mailbox_token("m"), 1, 1).await;
+    bind(&node.parts.context, &Principal::mailbox_token("of another key"), 2, 1).await;
+    node.put(1).await;
+    node.parts.store.complete_belongings().await.unwrap();
+    scans.lock().clear();
+    let erased = node.parts.purges.erase(&hex::encode(key), Some(key)).await.unwrap();
+    assert_eq!((erased.names, erased.blobs), (1, 1));
+    let scans = scans.lock().clone();
+    let is_of_user = |prefix: &Vec<u8>| {
+        let names = [&OwnerHash::of(&key).0[..], &hex::encode(key).into_bytes()];
+        names.iter().any(|name| prefix.windows(name.len()).any(|part| part == *name))
+    };
+    assert_eq!(scans.iter().find(|prefix| !is_of_user(prefix)).map(|prefix| prefix.escape_ascii().to_string()), None);
 }

@@ -51,6 +51,9 @@ impl WebPush {
         if job.backoff.is_some_and(|backoff| backoff.endpoint == endpoint_key && backoff.until > begun) {
             return Err(Outcome::TooEarly);
         }
+        if matches!(queueing, Queueing::Wait) && self.or_retry(Box::pin(self.has_only_retries(job)).await)? {
+            return Err(Outcome::Needless);
+        }
         let sent = match self.client.endpoint(&subscription.endpoint) {
             // This node may not call the endpoint's address, so the push is dropped. The node that accepted the
             // subscription may have had more networks in `RELAY_WEB_PUSH_ALLOWED_NETWORKS`.
@@ -91,6 +94,14 @@ impl WebPush {
         }
     }
 
+    /// Whether all the job's blobs were retries of messages that another store has seen acknowledged.
+    async fn has_only_retries(&self, job: &Job) -> Result<bool, StoreError> {
+        let Some(messages) = &job.blobs.messages else { return Ok(false) };
+        let _permit = self.look_ups.acquire().await;
+        Ok(self.acks.delete_retries(job.mailbox, messages.to_vec()).await?
+            && !self.is_unacknowledged(job.mailbox, &job.blobs).await?)
+    }
+
     /// Whether any of `blobs` is still in this node's store. If they were too many to list, any blob in their range
     /// counts.
     async fn is_unacknowledged(&self, mailbox: MailboxKey, blobs: &Blobs) -> Result<bool, StoreError> {
@@ -122,7 +133,7 @@ impl WebPush {
                 tokio::time::timeout(QUEUE_TIMEOUT, self.queues.wait(&route)).await.map_err(|_| Outcome::Queued)?
             }
         };
-        turn.ok_or(Outcome::Retry)
+        turn.ok_or(Outcome::Busy)
     }
 
     /// Sends the push, and reports the response to the rate limiter of its service. The outer error means that nothing
@@ -140,7 +151,7 @@ impl WebPush {
         }
         let is_fair = self.context.terms.load().is_fair;
         let _permit =
-            self.slots.take(&endpoint.host, subscriber(subscription).clone(), is_fair).ok_or(Outcome::Retry)?;
+            self.slots.take(&endpoint.host, subscriber(subscription).clone(), is_fair).ok_or(Outcome::Busy)?;
         let key = VapidKey::from_private(&subscription.vapid_key).map(Arc::new).or_else(|| self.key());
         let (key, device) = key.zip(DeviceKeys::new(&subscription.p256dh, &subscription.auth)).ok_or(Outcome::Retry)?;
         let push = Push { device, key, lifetime, is_collapsible: self.has_missed_last_push(job.mailbox).await };

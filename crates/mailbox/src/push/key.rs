@@ -14,12 +14,12 @@ use tokio::sync::watch;
 
 use crate::context::Context;
 use waystation_cluster::proto::SharedRecord;
+use waystation_cluster::replicated_records::SharedKind;
 use waystation_platform::backoff::Backoff;
 use waystation_platform::time;
 use waystation_security::web_push::VapidKey;
 use waystation_store::StoreError;
 
-const KIND: &str = "web-push-key";
 const ID: &str = "cluster";
 
 const LIFETIME: Duration = Duration::from_secs(36_500 * 86_400);
@@ -55,10 +55,10 @@ pub async fn follow(context: &Context, current: &watch::Sender<Option<Arc<VapidK
 /// answered or the wait for them `is_overdue`.
 async fn fetch_or_create(context: &Context, is_overdue: bool) -> Result<Option<VapidKey>, StoreError> {
     let records = &context.cluster.records;
-    let (mut record, is_complete) = records.fetch_from_all(KIND, ID).await?;
+    let (mut record, is_complete) = records.fetch_from_all(SharedKind::PushKey, ID).await?;
     if record.is_none() && (is_complete || is_overdue) {
-        records.store_at_all(new_record()).await?;
-        (record, _) = records.fetch_from_all(KIND, ID).await?;
+        records.store(new_record()).await?;
+        (record, _) = records.fetch_from_all(SharedKind::PushKey, ID).await?;
     }
     Ok(record.and_then(|record| VapidKey::from_private(&record.value)))
 }
@@ -66,7 +66,7 @@ async fn fetch_or_create(context: &Context, is_overdue: bool) -> Result<Option<V
 fn new_record() -> SharedRecord {
     let now = time::now();
     SharedRecord {
-        kind: KIND.to_owned(),
+        kind: SharedKind::PushKey.into(),
         id: ID.to_owned(),
         tag: String::new(),
         value: Bytes::copy_from_slice(VapidKey::generate().private()),

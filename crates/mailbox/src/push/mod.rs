@@ -1,7 +1,7 @@
 //! Web Push: the node that has stored a blob wakes the recipient's device, unless the blob is acknowledged in time.
 //!
 //! Whether the recipient is connected plays no part, because a phone that sleeps looks connected. The sender's task only
-//! makes an entry in the schedule, so no push service can delay a blob.
+//! makes an entry in the schedule, so a push service delays only a sender that has many thousands of pushes waiting.
 //!
 //! | file | content |
 //! |---|---|
@@ -37,6 +37,7 @@ use moka::sync::Cache;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
 
+use super::acks::Acks;
 use super::author;
 use super::context::Context;
 use super::local_store::LocalStore;
@@ -50,7 +51,7 @@ use schedule::{Dropped, Outcome, Schedule};
 use subscriptions::Subscriptions;
 use waystation_cluster::proto::PushSubscription;
 use waystation_config::Config;
-use waystation_domain::mailbox::{BlobId, MailboxKey};
+use waystation_domain::mailbox::{BlobId, MailboxKey, SenderKey};
 use waystation_observe::metrics::count;
 use waystation_observe::work::Work;
 use waystation_platform::time;
@@ -72,6 +73,10 @@ const MAX_WARNINGS: usize = 16;
 /// How long a handshake waits for a node that has just started to learn the cluster's key.
 const KEY_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long a blob waits while its sender has too many pushes waiting, and how often it checks.
+const ROOM_TIMEOUT: Duration = Duration::from_secs(2);
+const ROOM_INTERVAL: Duration = Duration::from_millis(50);
+
 /// The time that a node which leaves spends on the pushes that wait, and how many it sends at once.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 const FLUSH_JOBS: usize = 32;
@@ -80,6 +85,7 @@ const FLUSH_JOBS: usize = 32;
 pub struct WebPush {
     context: Arc<Context>,
     store: Arc<LocalStore>,
+    acks: Arc<Acks>,
     subscriptions: Subscriptions,
     client: PushClient,
     /// The key for new subscriptions, once the node knows it.
@@ -105,6 +111,7 @@ impl WebPush {
             client: PushClient::new(config, settings.contact.clone()?),
             context: parts.context.clone(),
             store: parts.store.clone(),
+            acks: parts.acks.clone(),
             subscriptions: Subscriptions { context: parts.context.clone(), ttl: settings.subscription_ttl },
             key: watch::Sender::new(settings.key.clone()),
             is_key_configured: settings.key.is_some(),
@@ -174,8 +181,23 @@ impl WebPush {
         stored.map_err(|error| self.context.record_refused("push subscription", &error))
     }
 
+    /// Whether a sender may store a blob that wakes this mailbox's device.
+    pub fn has_room(&self, mailbox: MailboxKey, sender: SenderKey) -> bool {
+        !self.context.cluster.records.may_be_subscribed(mailbox) || self.schedule.lock().has_room(&mailbox, &sender)
+    }
+
+    /// Waits a moment for [`WebPush::has_room`].
+    pub async fn wait_for_room(&self, mailbox: MailboxKey, sender: SenderKey) -> Result<(), BlobRefusal> {
+        let room = async {
+            while !self.has_room(mailbox, sender) {
+                tokio::time::sleep(ROOM_INTERVAL).await;
+            }
+        };
+        tokio::time::timeout(ROOM_TIMEOUT, room).await.map_err(|_| BlobRefusal::PushBacklog)
+    }
+
     /// Schedules a push for a blob that a client has just stored here.
-    pub fn blob_stored(&self, mailbox: MailboxKey, blob: BlobId, lifetime: Option<Duration>) {
+    pub fn blob_stored(&self, mailbox: MailboxKey, sender: SenderKey, blob: BlobId, lifetime: Option<Duration>) {
         if !self.context.cluster.records.may_be_subscribed(mailbox) {
             return;
         }
@@ -183,7 +205,7 @@ impl WebPush {
         let blob = Blobs::one(blob, lifetime.map_or(LASTING, |lifetime| now.plus(lifetime)));
         self.with_schedule(|schedule| {
             let was_due = schedule.next_due();
-            self.count_drop(schedule.add(mailbox, blob, now));
+            self.count_drop(schedule.add(mailbox, sender, blob, now));
             if schedule.next_due() != was_due {
                 self.rescheduled.notify_one();
             }

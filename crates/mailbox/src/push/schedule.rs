@@ -5,17 +5,28 @@
 //! that is still stored causes a push, so a recipient that is online gets none. A mailbox has a single entry however
 //! many blobs arrive, so a burst of blobs shares one push. When an entry is due, the caller takes a [`Job`] for it,
 //! attempts the push, and reports the [`Outcome`].
+//!
+//! The pushes that a sender's blobs have caused, and that are still waiting, are that sender's *backlog*. A sender with
+//! a large backlog is slowed down to the pace of the push services, so that the schedule does not overflow.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, hash_map};
 use std::time::Duration;
 
 use super::blobs::Blobs;
 use waystation_domain::clock::Millis;
-use waystation_domain::mailbox::MailboxKey;
+use waystation_domain::mailbox::{MailboxKey, SenderKey};
 use waystation_security::limiter::DigestKey;
 
 /// Maximum number of mailboxes in the schedule. An entry usually takes about 400 bytes, and at most 900.
 const MAX_WAITING: usize = 100_000;
+
+/// A backlog may take this fraction of the free entries, and may always have [`MIN_BACKLOG`].
+const BACKLOG_DIVISOR: usize = 4;
+const MIN_BACKLOG: u32 = 256;
+
+/// A push that has found no room is tried again within this time for each push in its sender's backlog. A service takes
+/// about that long for one, so the attempts do not pile up, and a light sender's push comes back soon.
+const DELAY_PER_PUSH: Duration = Duration::from_millis(2);
 
 /// Maximum number of attempts at one push. With [`BACKOFF`] between them, they span about an hour.
 const MAX_ATTEMPTS: u32 = 16;
@@ -51,8 +62,10 @@ pub enum Outcome {
     Needless,
     /// The push service has given its final answer.
     Done,
-    /// The push was not sent because of a temporary problem in the relay, such as a store error or a full queue.
+    /// The push was not sent because of a temporary problem in the relay, such as a store error.
     Retry,
+    /// The push has found no room in a queue or among those in flight, which does not count as a failure.
+    Busy,
     /// The endpoint has failed, and must not be called again before the given time.
     Failed(Backoff),
     /// The job's [`Backoff`] has not ended and the subscription still has the same endpoint, so nothing was sent.
@@ -70,6 +83,8 @@ struct Entry {
     last_stored: Millis,
     /// The number of blobs that were added after the first. It shows whether any arrived while a job was running.
     blob_count: u64,
+    /// The sender in whose backlog the entry counts.
+    sender: Option<SenderKey>,
     failures: u32,
     backoff: Option<Backoff>,
     queued_since: Option<Millis>,
@@ -103,6 +118,7 @@ pub struct Schedule {
     entries: HashMap<MailboxKey, Entry>,
     /// The entries that have no running job, ordered by the time at which they are due.
     due: BTreeSet<(Millis, MailboxKey)>,
+    backlogs: HashMap<SenderKey, u32>,
 }
 
 /// The error for a push that is abandoned, because the schedule is full or the push has failed or waited for too long.
@@ -112,7 +128,7 @@ pub struct Dropped;
 impl Schedule {
     /// A blob is ripe after `delay`, and two pushes for one mailbox are at least `spacing` apart.
     pub fn new(delay: Duration, spacing: Duration) -> Self {
-        Self { delay, spacing, entries: HashMap::new(), due: BTreeSet::new() }
+        Self { delay, spacing, entries: HashMap::new(), due: BTreeSet::new(), backlogs: HashMap::new() }
     }
 
     pub fn len(&self) -> usize {
@@ -123,8 +139,15 @@ impl Schedule {
         self.due.first().map(|(time, _)| *time)
     }
 
+    /// Whether a sender may store a blob that needs a push for this mailbox.
+    pub fn has_room(&self, mailbox: &MailboxKey, sender: &SenderKey) -> bool {
+        let limit = ((MAX_WAITING - self.entries.len()) / BACKLOG_DIVISOR).max(MIN_BACKLOG as usize);
+        self.backlogs.get(sender).is_none_or(|backlog| (*backlog as usize) < limit)
+            || self.entries.contains_key(mailbox)
+    }
+
     /// Adds a blob that was just stored. Fails if its mailbox needs a new entry and the schedule is full.
-    pub fn add(&mut self, mailbox: MailboxKey, blob: Blobs, now: Millis) -> Result<(), Dropped> {
+    pub fn add(&mut self, mailbox: MailboxKey, sender: SenderKey, blob: Blobs, now: Millis) -> Result<(), Dropped> {
         let recheck = self.recheck(now);
         if let Some(entry) = self.entries.get_mut(&mailbox) {
             entry.fresh = Blobs::union(entry.fresh.take(), Some(blob));
@@ -138,7 +161,8 @@ impl Schedule {
         if self.entries.len() >= MAX_WAITING {
             return Err(Dropped);
         }
-        self.entries.insert(mailbox, Entry { ripe: Some(blob), ..Entry::default() });
+        self.entries.insert(mailbox, Entry { ripe: Some(blob), sender: Some(sender), ..Entry::default() });
+        *self.backlogs.entry(sender).or_default() += 1;
         self.set_due(mailbox, now.plus(self.delay));
         Ok(())
     }
@@ -160,7 +184,8 @@ impl Schedule {
             } else if let Some(backoff) = entry.backoff.filter(|backoff| backoff.until > now) {
                 self.set_due(mailbox, backoff.until);
             } else {
-                self.entries.remove(&mailbox);
+                let sender = self.entries.remove(&mailbox)?.sender;
+                self.shorten_backlog(sender);
             }
         }
         None
@@ -175,6 +200,11 @@ impl Schedule {
             Outcome::Needless => now,
             Outcome::Done => now.plus(self.spacing),
             Outcome::Retry => now.plus(entry.count_failure(jitter)),
+            Outcome::Busy => {
+                entry.queued_since.get_or_insert(now);
+                let backlog = entry.sender.and_then(|sender| self.backlogs.get(&sender)).copied().unwrap_or(0);
+                now.plus(BACKOFF.0 + (DELAY_PER_PUSH * backlog).mul_f64(jitter))
+            }
             Outcome::Failed(least) => entry.back_off(least, now, jitter),
             Outcome::TooEarly => entry.backoff.map_or(now, |backoff| backoff.until),
             Outcome::Queued => {
@@ -193,8 +223,21 @@ impl Schedule {
             entry.backoff = None;
             entry.fresh.take_if(|_| !has_new_blobs);
         }
+        // A push service that is down must not stop the senders' mail for as long as its pushes are retried.
+        let is_down = matches!(outcome, Outcome::Failed(Backoff { is_throttled: false, .. }));
+        let sender = entry.sender.take_if(|_| has_ended || is_dropped || is_down);
+        self.shorten_backlog(sender);
         self.set_due(job.mailbox, if has_new_blobs { due.min(recheck) } else { due });
         if is_dropped { Err(Dropped) } else { Ok(()) }
+    }
+
+    fn shorten_backlog(&mut self, sender: Option<SenderKey>) {
+        if let Some(hash_map::Entry::Occupied(mut backlog)) = sender.map(|sender| self.backlogs.entry(sender)) {
+            *backlog.get_mut() -= 1;
+            if *backlog.get() == 0 {
+                backlog.remove();
+            }
+        }
     }
 
     /// Returns the latest time at which a mailbox in backoff is checked again after a new blob. The device may have
@@ -230,6 +273,7 @@ mod tests {
     use waystation_domain::mailbox::BlobId;
 
     const MAILBOX: MailboxKey = MailboxKey([1; 32]);
+    const SENDER: SenderKey = SenderKey([1; 16]);
 
     fn schedule() -> Schedule {
         Schedule::new(Duration::from_secs(3), Duration::from_secs(10))
@@ -247,15 +291,38 @@ mod tests {
             let now = Millis(second * 1000);
             let job = schedule.next(now);
             if stored.contains(&second) {
-                schedule.add(MAILBOX, Blobs::one(blob(second), LASTING), now).unwrap();
+                schedule.add(MAILBOX, SENDER, Blobs::one(blob(second), LASTING), now).unwrap();
             }
             if let Some(job) = job {
                 ran.push(second);
                 dropped += usize::from(schedule.finish(&job, outcome(&job, second), now, 1.0).is_err());
             }
         }
-        assert_eq!((schedule.len(), schedule.next_due()), (0, None));
+        assert_eq!((schedule.len(), schedule.next_due(), schedule.backlogs.len()), (0, None, 0));
         (ran, dropped)
+    }
+
+    #[test]
+    fn a_sender_to_everybody_waits_for_its_pushes_unless_their_service_is_down() {
+        let (mut schedule, mailbox) = (schedule(), |number: usize| MailboxKey::blobs(&number.to_string()));
+        while schedule.has_room(&mailbox(schedule.len()), &SENDER) {
+            schedule.add(mailbox(schedule.len()), SENDER, Blobs::one(blob(0), LASTING), Millis(0)).unwrap();
+        }
+        assert_eq!(schedule.len(), MAX_WAITING / 5);
+        assert!(schedule.has_room(&mailbox(0), &SENDER) && schedule.has_room(&MAILBOX, &SenderKey([2; 16])));
+        let failed =
+            |is_throttled| Outcome::Failed(Backoff { endpoint: DigestKey([1; 16]), until: Millis(0), is_throttled });
+        for (outcome, has_room) in [(Outcome::Busy, false), (failed(true), false), (failed(false), true)] {
+            let job = schedule.next(Millis(3_000)).unwrap();
+            schedule.finish(&job, outcome, Millis(3_000), 1.0).unwrap();
+            assert_eq!(schedule.has_room(&MAILBOX, &SENDER), has_room, "{outcome:?}");
+        }
+    }
+
+    #[test]
+    fn a_push_that_finds_no_room_is_tried_for_a_day() {
+        let (ran, dropped) = run(&[0], |_, now| if now < 80_000 { Outcome::Busy } else { Outcome::Done });
+        assert!(ran.last() >= Some(&80_000) && dropped == 0);
     }
 
     #[test]
@@ -301,7 +368,7 @@ mod tests {
     fn a_push_lasts_as_long_as_all_the_blobs_for_which_it_stands() {
         let mut schedule = schedule();
         for (second, expires) in [(0, 10_000), (1, 90_000), (2, 20_000)] {
-            schedule.add(MAILBOX, Blobs::one(blob(second), Millis(expires)), Millis(second * 1000)).unwrap();
+            schedule.add(MAILBOX, SENDER, Blobs::one(blob(second), Millis(expires)), Millis(second * 1000)).unwrap();
         }
         assert_eq!(schedule.next(Millis(3000)).unwrap().blobs.expires, Millis(90_000));
     }
@@ -310,7 +377,9 @@ mod tests {
     fn a_long_burst_is_remembered_by_its_range_alone() {
         for (count, listed) in [(32, Some(32)), (33, None)] {
             let mut schedule = schedule();
-            (1..=count).for_each(|second| schedule.add(MAILBOX, Blobs::one(blob(second), LASTING), Millis(0)).unwrap());
+            (1..=count).for_each(|second| {
+                schedule.add(MAILBOX, SENDER, Blobs::one(blob(second), LASTING), Millis(0)).unwrap()
+            });
             let Blobs { range, messages, .. } = schedule.take_all().remove(0).blobs;
             assert_eq!((range, messages.map(|messages| messages.len())), (blob(1)..=blob(count), listed));
         }
@@ -327,8 +396,8 @@ mod tests {
         let mut schedule = schedule();
         let mailbox = |number: usize| MailboxKey(std::array::from_fn(|index| number.to_le_bytes()[index % 4]));
         (0..MAX_WAITING)
-            .for_each(|number| schedule.add(mailbox(number), Blobs::one(blob(0), LASTING), Millis(0)).unwrap());
-        assert_eq!(schedule.add(mailbox(MAX_WAITING), Blobs::one(blob(1), LASTING), Millis(0)), Err(Dropped));
-        assert_eq!(schedule.add(mailbox(0), Blobs::one(blob(1), LASTING), Millis(0)), Ok(()));
+            .for_each(|number| schedule.add(mailbox(number), SENDER, Blobs::one(blob(0), LASTING), Millis(0)).unwrap());
+        assert_eq!(schedule.add(mailbox(MAX_WAITING), SENDER, Blobs::one(blob(1), LASTING), Millis(0)), Err(Dropped));
+        assert_eq!(schedule.add(mailbox(0), SENDER, Blobs::one(blob(1), LASTING), Millis(0)), Ok(()));
     }
 }

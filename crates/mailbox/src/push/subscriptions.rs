@@ -12,7 +12,7 @@ use prost::Message;
 use crate::author;
 use crate::context::Context;
 use waystation_cluster::proto::{PushSubscription, SharedRecord};
-use waystation_cluster::replicated_records::SUBSCRIPTION;
+use waystation_cluster::replicated_records::SharedKind;
 use waystation_domain::clock::{Epoch, Millis};
 use waystation_domain::mailbox::MailboxKey;
 use waystation_platform::time;
@@ -47,7 +47,7 @@ impl Subscriptions {
         let id = hex::encode(mailbox.0);
         let value = Bytes::from(subscription.map(Message::encode_to_vec).unwrap_or_default());
         let expires = time::now().plus(self.ttl);
-        let (known, is_certain) = cluster.records.look_up(SUBSCRIPTION, &id).await?;
+        let (known, is_certain) = cluster.records.look_up(SharedKind::Subscription, &id).await?;
         let known = known.unwrap_or_default();
         // Another region may have a newer subscription that has not arrived here, so a removal is always written.
         let is_certain = is_certain && (subscription.is_some() || !cluster.federation.is_federated());
@@ -59,7 +59,7 @@ impl Subscriptions {
         // The new record must not expire before the old one, or a node's leftover copy of the old one would become
         // valid again.
         let expires_ms = expires.0.max(known.expires_ms);
-        let kind = SUBSCRIPTION.to_owned();
+        let kind = SharedKind::Subscription.into();
         cluster.records.store(SharedRecord { kind, id, tag: String::new(), value, version, expires_ms }).await?;
         if subscription.is_some() {
             cluster.records.announce_subscriber(mailbox).await;
@@ -70,11 +70,12 @@ impl Subscriptions {
     /// Looks up the subscription of a mailbox. A subscription is ignored if its subscriber is blocked or has lost the
     /// mailbox to another key.
     pub async fn find(&self, mailbox: MailboxKey) -> Result<SubscriptionLookup, StoreError> {
-        let record = match self.context.cluster.records.look_up(SUBSCRIPTION, &hex::encode(mailbox.0)).await? {
-            (Some(record), _) if !record.value.is_empty() => record,
-            (_, true) => return Ok(SubscriptionLookup::Nothing),
-            (_, false) => return Ok(SubscriptionLookup::Unknown),
-        };
+        let record =
+            match self.context.cluster.records.look_up(SharedKind::Subscription, &hex::encode(mailbox.0)).await? {
+                (Some(record), _) if !record.value.is_empty() => record,
+                (_, true) => return Ok(SubscriptionLookup::Nothing),
+                (_, false) => return Ok(SubscriptionLookup::Unknown),
+            };
         let Ok(subscription) = PushSubscription::decode(record.value.clone()) else {
             return Ok(SubscriptionLookup::Nothing);
         };

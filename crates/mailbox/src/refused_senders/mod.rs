@@ -1,10 +1,10 @@
 //! Lets the owner of a mailbox *refuse* a sender, whose blobs are then dropped, or *mute* a key, whose blobs are stored
 //! but cause no push.
 //!
-//! A mailbox's list is one replicated record, which is copied to federated clusters too. Each node has a filter of all
-//! entries in memory, so only the blobs of listed senders wait for a look-up of that record. The owner names a sender
-//! by one of its blobs, so a refusal covers whatever the store counts as one sender: a token's subject, a key or an
-//! address.
+//! A mailbox's list is one replicated record, which every store of every region keeps, and which merges by entry. Each
+//! node has a filter of all entries in memory, so only the blobs of listed senders wait for a look-up of that record.
+//! The owner names a sender by one of its blobs, so a refusal covers whatever the store counts as one sender: a token's
+//! subject, a key or an address.
 //!
 //! | file | content |
 //! |---|---|
@@ -16,7 +16,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use prost::Message;
 use tokio::sync::Mutex;
 
 use super::author;
@@ -26,17 +25,15 @@ use super::nodes::{Nodes, convert};
 use super::refusal::BlobRefusal;
 use super::senders::Senders;
 use super::session::{MailboxKind, Origin, Session};
-use waystation_cluster::proto::{self, MailSender, RefusedSender, SharedRecord};
-use waystation_cluster::replicated_records::REFUSED_SENDERS;
+use waystation_cluster::proto::{MailSender, RefusedSender, SharedRecord};
+use waystation_cluster::replicated_records::SharedKind;
+use waystation_cluster::replicated_records::lists::{self, Entry};
 use waystation_domain::clock::Epoch;
 use waystation_domain::mailbox::{BlobId, MailboxKey, SenderKey};
 use waystation_observe::work::Work;
 use waystation_platform::time;
 use waystation_security::limiter::DigestKey;
 use waystation_store::StoreError;
-
-/// Most entries in the list of one mailbox. So many fit into a record that federated clusters accept.
-const MAX_ENTRIES: usize = 200;
 
 /// A list lasts until its owner changes it.
 const FOR_EVER: Duration = Duration::from_secs(36_500 * 86_400);
@@ -62,7 +59,7 @@ pub struct RefusedSenders {
 
 /// A mailbox's list, as a look-up has found it.
 struct List {
-    entries: Vec<RefusedSender>,
+    stored: lists::List<RefusedSender>,
     version: u64,
     /// Whether all nodes that were asked have answered.
     is_certain: bool,
@@ -93,12 +90,14 @@ impl RefusedSenders {
             return Verdict::Allowed;
         };
         let key = origin.key_digest();
+        // A key that was refused before the relay asked for tokens stays refused, whichever subject uses it now.
+        let has_key = |entry: &RefusedSender| key.is_some_and(|key| entry.sender == key.0[..]);
         let verdict = |entry: &RefusedSender| match entry.is_muted {
-            true if key.is_some_and(|key| entry.sender == key.0[..]) => Verdict::Muted,
-            false if entry.sender == sender.0[..] => Verdict::Refused,
+            true if has_key(entry) => Verdict::Muted,
+            false if has_key(entry) || entry.sender == sender.0[..] => Verdict::Refused,
             _ => Verdict::Allowed,
         };
-        list.entries.iter().map(verdict).max().unwrap_or(Verdict::Allowed)
+        list.stored.entries.iter().map(verdict).max().unwrap_or(Verdict::Allowed)
     }
 
     /// Refuses the sender of a waiting blob, and deletes its blobs in all stores that answer.
@@ -134,7 +133,7 @@ impl RefusedSenders {
     }
 
     pub async fn list(&self, session: &Session) -> Result<Vec<RefusedSender>, BlobRefusal> {
-        Ok(self.read_for_certain(session.blobs).await?.entries)
+        Ok(self.read_for_certain(session.blobs).await?.stored.entries)
     }
 
     async fn add(
@@ -160,28 +159,22 @@ impl RefusedSenders {
     ) -> Result<(), BlobRefusal> {
         let (cluster, mailbox) = (&self.context.cluster, session.blobs);
         let _changing = self.changing[usize::from(mailbox.0[0])].lock().await;
-        let List { entries, version, .. } = self.read_for_certain(mailbox).await?;
-        let mut senders = entries.clone();
+        let List { mut stored, version, .. } = self.read_for_certain(mailbox).await?;
+        let mut senders = stored.entries.clone();
         change(&mut senders)?;
-        if senders == entries {
+        if senders == stored.entries {
             return Ok(());
         }
+        stored.author = author::of(session, MailboxKind::Blobs);
         let record = SharedRecord {
-            kind: REFUSED_SENDERS.to_owned(),
+            kind: SharedKind::RefusedSenders.into(),
             id: hex::encode(mailbox.0),
             tag: String::new(),
-            value: proto::RefusedSenders { senders, author: author::of(session, MailboxKind::Blobs) }
-                .encode_to_vec()
-                .into(),
+            value: stored.replace(senders),
             version: cluster.claims.next_epoch(Epoch(version)).0.max(version.saturating_add(1)),
             expires_ms: time::now().plus(FOR_EVER).0,
         };
-        // With its own copy, a node enforces the list from the moment of a restart, before it has heard from others.
-        let stored = async {
-            cluster.records.store(record.clone()).await?;
-            cluster.records.store_at_all(record).await
-        };
-        let stored = stored.await;
+        let stored = cluster.records.store(record).await;
         self.context.metrics.work.record(Work::Records, &stored);
         stored.map_err(|error| self.context.record_refused("refused senders", &error))
     }
@@ -194,12 +187,14 @@ impl RefusedSenders {
 
     async fn read(&self, mailbox: MailboxKey) -> Result<List, StoreError> {
         let (record, is_certain) =
-            self.context.cluster.records.look_up(REFUSED_SENDERS, &hex::encode(mailbox.0)).await?;
-        let SharedRecord { value, version, .. } = record.unwrap_or_default();
-        let list = proto::RefusedSenders::decode(value).unwrap_or_default();
+            self.context.cluster.records.look_up(SharedKind::RefusedSenders, &hex::encode(mailbox.0)).await?;
+        let record = record.unwrap_or_default();
+        let mut stored = lists::List::of(&record);
         // A client that has lost the mailbox to another key has no say in who writes to the new owner.
-        let is_void = author::is_void(&self.context, list.author.as_ref()).await?;
-        Ok(List { entries: if is_void { Vec::new() } else { list.senders }, version, is_certain })
+        if author::is_void(&self.context, stored.author.as_ref()).await? {
+            stored.entries.clear();
+        }
+        Ok(List { stored, version: record.version, is_certain })
     }
 }
 
@@ -210,7 +205,7 @@ fn insert(entries: &mut Vec<RefusedSender>, new: RefusedSender) -> Result<(), Bl
         return Ok(());
     }
     entries.retain(|entry| entry.sender != new.sender);
-    if entries.len() >= MAX_ENTRIES {
+    if entries.len() >= RefusedSender::MAX {
         entries.remove(entries.iter().position(|entry| entry.is_muted).ok_or(BlobRefusal::TooManyRefused)?);
     }
     entries.push(new);
@@ -238,13 +233,12 @@ mod tests {
     #[test]
     fn a_full_list_drops_mutes_and_then_takes_no_more() {
         let mut entries = Vec::new();
-        (0..MAX_ENTRIES).for_each(|number| insert(&mut entries, entry(number, true)).unwrap());
-        let list = proto::RefusedSenders { senders: entries.clone(), author: None };
-        assert!(list.encoded_len() < 15 << 10, "federated clusters take 16 KiB, with the author and the record's id");
-        (MAX_ENTRIES..2 * MAX_ENTRIES).for_each(|number| insert(&mut entries, entry(number, false)).unwrap());
+        (0..RefusedSender::MAX).for_each(|number| insert(&mut entries, entry(number, true)).unwrap());
+        (RefusedSender::MAX..2 * RefusedSender::MAX)
+            .for_each(|number| insert(&mut entries, entry(number, false)).unwrap());
         for is_muted in [true, false] {
             assert_eq!(insert(&mut entries, entry(0, is_muted)), Err(BlobRefusal::TooManyRefused));
         }
-        assert!(entries.len() == MAX_ENTRIES && entries.iter().all(|entry| !entry.is_muted));
+        assert!(entries.len() == RefusedSender::MAX && entries.iter().all(|entry| !entry.is_muted));
     }
 }

@@ -112,7 +112,7 @@ impl Server {
             }
             Body::MailKnown(known) => match decode_known(&known) {
                 Some((mailbox, messages)) => {
-                    Ok(reply::Body::MailDone(self.acks.look_up(mailbox, messages).await?.into()))
+                    Ok(reply::Body::MailDone(self.acks.look_up(mailbox, messages, &[]).await?.into()))
                 }
                 None => Ok(malformed()),
             },

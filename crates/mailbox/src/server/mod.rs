@@ -105,7 +105,6 @@ impl FrameHandler for Handler {
 
     fn view_changed(&self, before: &View, now: &View) {
         self.0.nodes.keep(|run| now.is_live(run));
-        before.others().filter(|m| !now.is_live(&m.run)).for_each(|m| self.0.nodes.pending.forget_purges_of(&m.run));
         self.0.acks.view_changed(|run| now.is_live(run));
         // A node may have died between storing a blob and announcing it, or before it applied a purge.
         for store in now.stores_that_lost_a_node(before) {
@@ -285,7 +284,8 @@ impl Server {
     }
 
     async fn answer_known(&self, requester: &Remote, known: &MailKnown) -> Result<reply::Body, StoreError> {
-        if !self.nodes.pending.has_confirmed_purges(requester) {
+        // An older release takes the answer as the sign that it has all purges of this node.
+        if !self.nodes.is_readable(requester) {
             return Ok(reply::Body::Failed("the requester has not confirmed all purges yet".to_owned()));
         }
         let Some((mailbox, messages)) = decode_known(known) else { return Ok(malformed()) };

@@ -1,5 +1,5 @@
-//! Brings a node or federated cluster up to date whose link is new: repeats purges and subscriptions that it may have
-//! missed.
+//! Brings a node or federated cluster up to date whose link is new: repeats the subscriptions that it may have
+//! missed, and exchanges purges.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,7 +21,7 @@ impl Server {
         self.context.cluster.services.mailbox.fill(Arc::new(Handler(self.clone())));
         self.context.cluster.links.set_mailbox_handler(self.clone());
         self.context.cluster.federation.mailbox.fill(Arc::new(Handler(self.clone())));
-        self.context.cluster.federation.purges.fill(self.purges.clone());
+        self.context.cluster.rows.purges.fill(self.purges.clone());
         // Links that came up before this call triggered no resync.
         self.nodes.others().into_iter().for_each(|run| self.nodes.pending.link_up(Remote::Node(run)));
         let this = self.clone();
@@ -30,10 +30,9 @@ impl Server {
             pending.resync.run(RETRY, |to| async move { this.resync(&to).await != Err(LinkRefused::Full) }).await;
         });
         let this = self.clone();
-        self.context.run("purges for other clusters", async move {
+        self.context.run("missed purges", async move {
             let this = &this;
-            let resync = |to| async move { this.resync_purges(&to).await != Err(LinkRefused::Full) };
-            this.nodes.pending.cluster_purges.run(RETRY, resync).await;
+            this.nodes.pending.purges.run(RETRY, |with| async move { this.purges.resync(&with).await }).await;
         });
         let nodes = self.nodes.clone();
         self.context.run("mailbox notifications", async move {
@@ -59,9 +58,9 @@ impl Server {
     }
 
     async fn resync(&self, to: &Remote) -> Result<(), LinkRefused> {
-        let resynced = self.nodes.pending.resynced(to);
+        let is_readable = self.nodes.pending.readable(to);
         let is_older = |cluster| self.context.federation().and_then(|all| all.takes_copies(cluster)) != Some(true);
-        if !resynced.is_readable.load(Ordering::Relaxed) {
+        if !is_readable.load(Ordering::Relaxed) {
             match to {
                 // Mail need not wait for a cluster's purges and owners, because each delivery checks the purges of its
                 // mailbox and asks for the cluster's consent. Only an older release is not asked for that.
@@ -71,22 +70,14 @@ impl Server {
                         self.access.check_owners_at(cluster).await?;
                     }
                 }
-                // A node takes the subscriptions as the sign that it has all purges.
-                _ => self.resync_purges(to).await?,
+                _ => self.purges.repeat_at_older(to).await?,
             }
-            resynced.is_readable.store(true, Ordering::Relaxed);
+            is_readable.store(true, Ordering::Relaxed);
         }
         self.nodes.send_subscriptions(to).await?;
         match to {
             Remote::Cluster(cluster) if !is_older(cluster) => self.access.check_owners_at(cluster).await,
             _ => Ok(()),
         }
-    }
-
-    async fn resync_purges(&self, to: &Remote) -> Result<(), LinkRefused> {
-        let resynced = self.nodes.pending.resynced(to);
-        self.purges.repeat(to).await?;
-        resynced.has_purges.store(true, Ordering::Relaxed);
-        Ok(())
     }
 }

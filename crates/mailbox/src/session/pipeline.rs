@@ -23,7 +23,7 @@ use tokio::sync::Notify;
 use super::Attached;
 use super::background::Background;
 use super::chains::Chains;
-use waystation_domain::mailbox::{BlobPosition, MailboxKey};
+use waystation_domain::mailbox::{BlobPosition, MailboxKey, SenderKey};
 
 /// Maximum number of requests in progress on one connection; at the limit it stops reading.
 const WINDOW: usize = 64;
@@ -42,8 +42,8 @@ pub struct Announcement {
     pub attached: Option<Attached>,
     /// The lifetime that the sender has asked for.
     pub lifetime: Option<Duration>,
-    /// Whether the blob may cause a push.
-    pub wakes: bool,
+    /// The sender, if the blob may cause a push.
+    pub waker: Option<SenderKey>,
 }
 
 #[derive(Debug, Default)]

@@ -9,13 +9,14 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
-use super::pass::{KIND, Pass};
+use super::pass::Pass;
 use crate::connections::Connections;
 use crate::context::Context;
 use crate::refusal::ConnectionRefusal;
 use crate::rendezvous::Rendezvous;
 use crate::streams::{Admitted, Connection, NotAdmitted, Standing};
 use waystation_cluster::proto::SharedRecord;
+use waystation_cluster::replicated_records::SharedKind;
 use waystation_config::{Config, Service};
 use waystation_domain::address::AddressKey;
 use waystation_platform::time;
@@ -64,7 +65,7 @@ impl Gate {
     ) -> Arc<Self> {
         let open = connections.clone();
         context.cluster.records.observe(move |record| {
-            if record.kind == KIND
+            if record.kind == SharedKind::PeerPass
                 && let Ok(peer) = record.id.parse()
             {
                 open.of_peer(&peer).iter().for_each(|connection| connection.review_admission());
@@ -197,7 +198,7 @@ impl Gate {
         let had = |service: &Service| held.is_some_and(|held| held.services.has(*service));
         let suffices = |found: Admitted| Service::ALL.into_iter().filter(had).all(|of| found.services.has(of));
         if !is_doubted {
-            let here = read(records.fetch_here(KIND, &id).await.ok()?);
+            let here = read(records.fetch_here(SharedKind::PeerPass, &id).await.ok()?);
             if here.is_some_and(suffices) {
                 return Some((here, true));
             }
@@ -205,7 +206,7 @@ impl Gate {
                 return None;
             }
         }
-        let (record, is_complete) = records.fetch_from_all(KIND, &id).await.ok()?;
+        let (record, is_complete) = records.fetch_from_all(SharedKind::PeerPass, &id).await.ok()?;
         let found = read(record);
         Some((found, is_complete || found.is_some_and(suffices)))
     }

@@ -1,4 +1,5 @@
-//! A *pass*: the replicated record that admits a peer id.
+//! A *pass*: the replicated record that admits a peer id. Its id is the peer id, and its tag is the subject's digest in
+//! hexadecimal.
 
 use bytes::Buf;
 use libp2p::PeerId;
@@ -6,12 +7,10 @@ use libp2p::identity::PublicKey;
 
 use crate::rate_limiter::hex_of;
 use waystation_cluster::proto::SharedRecord;
+use waystation_cluster::replicated_records::SharedKind;
 use waystation_config::{Service, ServiceSet};
 use waystation_domain::clock::Millis;
 use waystation_security::limiter::DigestKey;
-
-/// The kind of the records. Their id is the peer id, and their tag is the subject's digest in hexadecimal.
-pub const KIND: &str = "peer_pass";
 
 /// Precedes the token that a peer signs, so that the signature is good for nothing else.
 const SIGNED_PREFIX: &str = "waystation-peer:";
@@ -35,7 +34,7 @@ impl Pass {
     pub fn encode(&self, peer: &PeerId, known: Option<&SharedRecord>, now: Millis) -> SharedRecord {
         let (version, expires) = known.map_or((0, 0), |known| (known.version, known.expires_ms));
         SharedRecord {
-            kind: KIND.to_owned(),
+            kind: SharedKind::PeerPass.into(),
             id: peer.to_base58(),
             tag: hex_of(self.subject),
             value: self.until.iter().flat_map(|until| until.0.to_be_bytes()).collect(),

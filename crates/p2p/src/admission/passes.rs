@@ -8,9 +8,9 @@ use std::time::Duration;
 use libp2p::PeerId;
 use tokio::sync::Mutex;
 
-use super::pass::{KIND, Pass};
+use super::pass::Pass;
 use crate::context::SWEEP_INTERVAL;
-use waystation_cluster::replicated_records::ReplicatedRecords;
+use waystation_cluster::replicated_records::{ReplicatedRecords, SharedKind};
 use waystation_config::{Config, Service, ServiceSet};
 use waystation_domain::clock::Millis;
 use waystation_observe::refusals;
@@ -83,12 +83,12 @@ impl Passes {
         subject_connections: usize,
     ) -> Result<Millis, PassRefusal> {
         let id = peer.to_base58();
-        let (_, is_complete) = self.records.fetch_from_all(KIND, &id).await?;
+        let (_, is_complete) = self.records.fetch_from_all(SharedKind::PeerPass, &id).await?;
         let locks = (
             self.subject_locks[self.hasher.hash_one(subject) as usize % LOCKS].lock().await,
             self.peer_locks[self.hasher.hash_one(peer) as usize % LOCKS].lock().await,
         );
-        let (known, now) = (self.records.fetch_here(KIND, &id).await?, time::now());
+        let (known, now) = (self.records.fetch_here(SharedKind::PeerPass, &id).await?, time::now());
         let own = match known.as_ref().and_then(Pass::decode) {
             Some(pass) if pass.subject == subject => Some(pass),
             _ if is_signed => None,
@@ -104,7 +104,7 @@ impl Passes {
         let record = pass.encode(&peer, known.as_ref(), now);
         if own.is_none() {
             let most = subject_connections.saturating_mul(PER_SUBJECT_CONNECTION);
-            if self.records.count_tagged_up_to(KIND, &record.tag, most).await? >= most {
+            if self.records.count_tagged_up_to(SharedKind::PeerPass, &record.tag, most).await? >= most {
                 return Err(PassRefusal::SubjectFull);
             }
             if self.count.load(Ordering::Relaxed) >= self.max_count {
@@ -125,7 +125,7 @@ impl Passes {
         loop {
             let before = self.count.load(Ordering::Relaxed);
             if (!is_counted || before >= self.max_count / 2)
-                && let Ok(count) = self.records.count_owned(KIND, |_| true).await
+                && let Ok(count) = self.records.count_owned(SharedKind::PeerPass, |_| true).await
             {
                 self.count.fetch_add(count.wrapping_sub(before), Ordering::Relaxed);
                 is_counted = true;

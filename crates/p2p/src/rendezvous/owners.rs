@@ -15,6 +15,7 @@ use crate::replicated::table::Entry;
 use crate::replicated::{Owners, Replicated};
 use crate::streams::RecordFormat;
 use waystation_cluster::FrameHandler;
+use waystation_cluster::capabilities::Capability;
 use waystation_cluster::index::Topic;
 use waystation_cluster::proto::{RendezvousDiscover, RendezvousFound, RendezvousVerdict, frame::Body, reply};
 use waystation_cluster::view::{Member, View};
@@ -57,8 +58,9 @@ fn serves(member: &Member) -> bool {
 
 /// The nodes that own namespaces and peers. A draining node owns none.
 pub(super) fn in_view(view: &View) -> Owners {
-    let needs_all =
-        |member: &Member| !member.info.has_index || member.info.extras.get(INFO_KEY).is_some_and(|needs| needs != OWN);
+    let needs_all = |member: &Member| {
+        !member.info.has(Capability::Index) || member.info.extras.get(INFO_KEY).is_some_and(|needs| needs != OWN)
+    };
     if view.members.values().any(needs_all) {
         return Owners::default();
     }
@@ -259,7 +261,7 @@ mod tests {
 
     #[test]
     fn beside_a_node_of_an_older_release_every_node_has_everything() {
-        assert!(!in_view(&view(|member| member.info.has_index = false)).is_divided());
+        assert!(!in_view(&view(|member| member.info.capabilities.remove(Capability::Index))).is_divided());
     }
 
     #[test]

@@ -64,6 +64,14 @@ pub struct OldestPage {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AgeCursor(pub(crate) BlobId, pub(crate) MailboxKey);
 
+impl AgeCursor {
+    /// The position before the blobs that were stored after `time`.
+    #[must_use]
+    pub fn after(time: Millis) -> Option<Self> {
+        BlobId::first_after(time).map(|id| Self(id, MailboxKey([0; 32])))
+    }
+}
+
 /// The result of importing a blob.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use]

@@ -9,6 +9,7 @@ use super::nodes::{Nodes, run};
 use super::support::{Sent, peer};
 use crate::look_ups::{Answer, Location, Purpose, Question};
 use crate::quota::UserDigest;
+use waystation_cluster::node_info::NodeInfo;
 use waystation_domain::clock::Millis;
 
 /// Two nodes. The second takes the first for one with the index, and the test answers its questions.
@@ -21,7 +22,7 @@ impl Pair {
     fn new() -> Self {
         let mut nodes = Nodes::with(2, |settings| settings.config.user_allocations = 2);
         let mut first = nodes.0[0].published();
-        first.info.has_index = true;
+        first.info.capabilities = NodeInfo::new(String::new(), first.info.region.clone()).capabilities;
         nodes.0[1].set_view(vec![first]);
         let (sender, questions) = mpsc::channel(1 << 16);
         nodes.0[1].node.shared.questions.set(sender).unwrap();

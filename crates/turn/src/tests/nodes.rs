@@ -8,6 +8,7 @@ use super::messages::{Response, User, With};
 use super::support::{Node, Sent};
 use crate::nodes::{LINK_INFO_KEY, SERVER_INFO_KEY, Windows, published_link};
 use crate::{LinkSettings, ServerInfo, TurnSettings};
+use waystation_cluster::capabilities::Capability;
 use waystation_cluster::node_info::NodeInfo;
 use waystation_cluster::view::{Member, View};
 use waystation_domain::ids::{Generation, NodeRun};
@@ -30,7 +31,7 @@ pub fn link(number: u8) -> SocketAddr {
 pub fn member(number: u8, link: Option<String>) -> Member {
     let mut info = NodeInfo::new(format!("10.0.0.{number}:7400"), "here".parse().unwrap());
     // These nodes announce their clients, as those of earlier releases do.
-    info.has_index = false;
+    info.capabilities.remove(Capability::Index);
     info.extras = link.map(|link| (LINK_INFO_KEY.to_owned(), link)).into_iter().collect();
     Member::new(run(number), ([10, 0, 0, number], 7401).into(), info)
 }

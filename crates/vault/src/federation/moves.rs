@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::service::Parts;
 use crate::state::VaultState;
 use crate::vaults::Vaults;
+use waystation_cluster::capabilities::Capability;
 use waystation_cluster::convert;
 use waystation_cluster::federation_api::{Caller, ClusterName};
 use waystation_cluster::index::Topic;
@@ -90,7 +91,11 @@ impl Vaults {
         }
         self.handle_rank(report);
         let nodes = cluster.index.nodes_with(Topic::Vault, principal.hash()).await;
-        for node in cluster.nodes().others().filter(|node| node.info.follows_vaults && nodes.contains(&node.run)) {
+        for node in cluster
+            .nodes()
+            .others()
+            .filter(|node| node.info.has(Capability::FollowsVaults) && nodes.contains(&node.run))
+        {
             // The link counts the frames that it refuses, so the error needs no handling.
             let _ = cluster.links.send(&node.run, Body::VaultRank(report.clone()));
         }

@@ -12,6 +12,7 @@ use super::recent_claims::RecentClaims;
 use super::records::{self, RecordHeader, StoredRecord};
 use super::{Pairing, PairingError, PairingResponse};
 use waystation_cluster::replicated_records::MAX_TAGGED;
+use waystation_cluster::replicated_records::SharedKind;
 use waystation_domain::clock::Millis;
 use waystation_domain::ids::VaultId;
 use waystation_wire::dcp::claim::Claim;
@@ -29,11 +30,6 @@ pub(super) const MAX_INVITED_CLAIMS: usize = 4_000;
 
 /// Most claims without invite or vault that one node accepts within 70 minutes. No vault will ever decide them.
 pub(super) const MAX_UNKNOWN_CLAIMS: usize = 200;
-
-const CLAIM: &str = "pairing_claim";
-
-/// The kind of the records that say whether a claim is pending, listed by queue.
-const QUEUED: &str = "pairing_waiting";
 
 /// The reason why a vault's decision is refused. Displays as the message of the `error` frame.
 #[derive(Debug, thiserror::Error)]
@@ -220,7 +216,8 @@ impl Pairing {
         self.admit(if is_invited { &self.inner.invited_claims } else { &self.inner.named_claims }, claim, now)?;
         self.store_claim(claim, 0).await?;
         let expires = now.plus(CLAIM_TIMEOUT);
-        let header = RecordHeader { kind: QUEUED, id: &claim.claim_id, tag: &tag, replaces: 0, expires };
+        let header =
+            RecordHeader { kind: SharedKind::PairingWaiting, id: &claim.claim_id, tag: &tag, replaces: 0, expires };
         Ok(records::write(self.records(), header, &true).await?)
     }
 
@@ -238,7 +235,7 @@ impl Pairing {
         claim_id: &str,
         now: Millis,
     ) -> Result<Option<StoredRecord<StoredClaim>>, PairingError> {
-        let mut found = records::read::<StoredClaim>(self.records(), CLAIM, claim_id, now).await?;
+        let mut found = records::read::<StoredClaim>(self.records(), SharedKind::PairingClaim, claim_id, now).await?;
         if let Some(found) = &mut found {
             found.value.expire(now);
         }
@@ -246,21 +243,30 @@ impl Pairing {
     }
 
     pub(super) async fn store_claim(&self, claim: &StoredClaim, version: u64) -> Result<(), PairingError> {
-        let header =
-            RecordHeader { kind: CLAIM, id: &claim.claim_id, tag: "", replaces: version, expires: claim.forget_at() };
+        let header = RecordHeader {
+            kind: SharedKind::PairingClaim,
+            id: &claim.claim_id,
+            tag: "",
+            replaces: version,
+            expires: claim.forget_at(),
+        };
         records::write(self.records(), header, claim).await
     }
 
     /// The claim ids in a queue, and whether each claim is still pending.
     async fn queued(&self, tag: &str, now: Millis) -> Result<Vec<(String, bool)>, PairingError> {
-        records::tagged(self.records(), QUEUED, tag, now).await
+        records::tagged(self.records(), SharedKind::PairingWaiting, tag, now).await
     }
 
     /// Removes a claim from its queue, if it is in one.
     pub(super) async fn dequeue(&self, claim_id: &str, now: Millis) -> Result<(), PairingError> {
-        let Some(found) = records::read::<bool>(self.records(), QUEUED, claim_id, now).await? else { return Ok(()) };
+        let Some(found) = records::read::<bool>(self.records(), SharedKind::PairingWaiting, claim_id, now).await?
+        else {
+            return Ok(());
+        };
         let StoredRecord { tag, version, expires, .. } = found;
-        let header = RecordHeader { kind: QUEUED, id: claim_id, tag: &tag, replaces: version, expires };
+        let header =
+            RecordHeader { kind: SharedKind::PairingWaiting, id: claim_id, tag: &tag, replaces: version, expires };
         records::write(self.records(), header, &false).await
     }
 

@@ -9,6 +9,7 @@ use serde_json::json;
 use super::recent_claims::has_room;
 use super::records::{self, RecordHeader};
 use super::{Pairing, PairingError, PairingResponse};
+use waystation_cluster::replicated_records::SharedKind;
 use waystation_domain::clock::Millis;
 use waystation_domain::ids::VaultId;
 use waystation_wire::dcp::invite_registration::InviteRegistration;
@@ -21,8 +22,6 @@ pub const MAX_VAULT_INVITES: usize = 100;
 
 /// Most pairs of a vault and an address whose invites are counted: a few megabytes.
 pub(super) const MAX_TRACKED: u64 = 10_000;
-
-const INVITE: &str = "pairing_invite";
 
 impl Pairing {
     /// POST `/v1/invites/register`. A known invite keeps its vault and its expiry.
@@ -50,7 +49,7 @@ impl Pairing {
 
     /// The vault for which an invite was registered.
     pub(super) async fn vault_of_invite(&self, invite_id: &str, now: Millis) -> Result<Option<VaultId>, PairingError> {
-        let found = records::read::<String>(self.records(), INVITE, invite_id, now).await?;
+        let found = records::read::<String>(self.records(), SharedKind::PairingInvite, invite_id, now).await?;
         Ok(found.map(|found| VaultId::from(&*found.value)))
     }
 
@@ -59,7 +58,7 @@ impl Pairing {
         let group = format!("invite/{vault}");
         let permit = self.inner.in_progress.take_one(group.clone(), MAX_VAULT_INVITES);
         let others = self.inner.in_progress.used(&group).saturating_sub(1);
-        let known = records::tagged::<String>(self.records(), INVITE, vault, now).await?.len();
+        let known = records::tagged::<String>(self.records(), SharedKind::PairingInvite, vault, now).await?.len();
         let own = self.client.map_or(0, |client| {
             let tried = self.inner.invites.get_with((invite.vault_id.clone(), client), Arc::default);
             tried.fetch_add(1, Ordering::Relaxed)
@@ -69,7 +68,8 @@ impl Pairing {
             return Err(PairingResponse::error(429, &error));
         }
         let expires = now.plus(INVITE_TTL);
-        let header = RecordHeader { kind: INVITE, id: &invite.invite_id, tag: vault, replaces: 0, expires };
+        let header =
+            RecordHeader { kind: SharedKind::PairingInvite, id: &invite.invite_id, tag: vault, replaces: 0, expires };
         Ok(records::write(self.records(), header, &vault).await?)
     }
 }

@@ -9,6 +9,7 @@ use serde_json::value::RawValue;
 
 use super::records::{self, RecordHeader};
 use super::{Pairing, PairingError, PairingResponse, UNDECIDED_TTL, is_id};
+use waystation_cluster::replicated_records::SharedKind;
 use waystation_crypto::ed25519::PublicKey;
 use waystation_domain::clock::Millis;
 use waystation_wire::dcp::approval::{Approval, ApprovalError, denied_reason};
@@ -24,8 +25,6 @@ pub const MAX_UNKNOWN_DENIALS: usize = 1_000;
 
 /// How long the denial of an unknown invite is kept: as long as the invite can still be registered.
 pub const UNKNOWN_DENIAL_TTL: Duration = CLAIM_TIMEOUT;
-
-const PHONE: &str = "phone_pairing";
 
 /// A phone pairing as stored.
 #[derive(Serialize, Deserialize)]
@@ -243,7 +242,7 @@ impl Pairing {
     }
 
     async fn phone_pairing(&self, invite_id: &str, now: Millis) -> Result<Option<Versioned>, PairingError> {
-        let found = records::read::<PhonePairing>(self.records(), PHONE, invite_id, now).await?;
+        let found = records::read::<PhonePairing>(self.records(), SharedKind::PhonePairing, invite_id, now).await?;
         Ok(found.map(|mut found| {
             found.value.expire(now);
             (found.value, found.version)
@@ -257,8 +256,13 @@ impl Pairing {
         version: u64,
         now: Millis,
     ) -> Result<(), PairingError> {
-        let header =
-            RecordHeader { kind: PHONE, id: invite_id, tag: "", replaces: version, expires: pairing.expires_at() };
+        let header = RecordHeader {
+            kind: SharedKind::PhonePairing,
+            id: invite_id,
+            tag: "",
+            replaces: version,
+            expires: pairing.expires_at(),
+        };
         records::write(self.records(), header, pairing).await?;
         self.inner.phones.update(invite_id, pairing.status, now);
         Ok(())

@@ -1,17 +1,14 @@
-//! Push tokens of a vault's phones, all in one record.
-//!
-//! If two nodes store a token at the same moment, one may be lost. It comes back, because a phone registers its token
-//! whenever its app starts.
+//! Push tokens of a vault's phones, all in one record that merges by entry.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::records::{self, RecordHeader};
 use super::{Pairing, PairingError, PairingResponse};
-use waystation_cluster::replicated_records::PUSH_TOKENS;
+use waystation_cluster::proto::SharedRecord;
+use waystation_cluster::replicated_records::SharedKind;
+use waystation_cluster::replicated_records::lists::{Entry, List, StoredToken};
 use waystation_domain::clock::Millis;
 use waystation_domain::ids::VaultId;
 use waystation_wire::dcp::push_token::PushToken;
@@ -22,23 +19,7 @@ use waystation_wire::dcp::time;
 pub const PUSH_TOKEN_TTL: Duration = Duration::from_secs(90 * 24 * 3600);
 
 /// Most tokens of one vault; the one with the oldest registration is replaced.
-pub const MAX_PUSH_TOKENS: usize = 8;
-
-#[derive(Serialize, Deserialize)]
-struct StoredToken {
-    token: String,
-    platform: String,
-    device_id: Option<String>,
-    /// In milliseconds since 1970.
-    updated_at: u64,
-}
-
-impl StoredToken {
-    /// Whether `newer` replaces this token: it is the same token, or one of the same device.
-    fn is_replaced_by(&self, newer: &PushToken) -> bool {
-        self.token == newer.token || (self.device_id.is_some() && self.device_id == newer.device_id)
-    }
-}
+pub const MAX_PUSH_TOKENS: usize = StoredToken::MAX;
 
 impl Pairing {
     /// Parses the body of POST `/v1/devices/push-token`. The caller then checks the proof in it.
@@ -85,38 +66,43 @@ impl Pairing {
         sent: Millis,
         now: Millis,
     ) -> Result<(), PairingError> {
-        let found = records::read::<Vec<StoredToken>>(self.records(), PUSH_TOKENS, vault.as_str(), now).await?;
-        let Some(mut found) = found else { return Ok(()) };
-        let known = found.value.len();
-        found.value.retain(|kept| kept.token != token || sent.0 < kept.updated_at);
-        if found.value.len() == known {
+        let (mut kept, record) = self.stored_push_tokens(vault, now).await?;
+        if kept.extract_if(.., |kept| kept.token == token && kept.updated_at <= sent.0).count() == 0 {
             return Ok(());
         }
-        let replaces = found.version;
-        let expires = found.expires;
-        let header = RecordHeader { kind: PUSH_TOKENS, id: vault.as_str(), tag: "", replaces, expires };
-        records::write(self.records(), header, &found.value).await
+        self.replace_push_tokens(record, kept).await
     }
 
     async fn store_push_token(&self, token: &PushToken, now: Millis) -> Result<(), PairingError> {
-        let (mut kept, version) = self.stored_push_tokens(&token.vault_id, now).await?;
+        let (mut kept, record) = self.stored_push_tokens(&token.vault_id, now).await?;
         let is_new = kept.iter().all(|known| known.token != token.token);
-        kept.retain(|known| !known.is_replaced_by(token));
-        let PushToken { vault_id, token, platform, device_id } = token.clone();
-        kept.insert(0, StoredToken { token, platform, device_id, updated_at: now.0 });
+        let PushToken { token, platform, device_id, .. } = token.clone();
+        let new = StoredToken { token, platform, device_id, updated_at: now.0, history: None };
+        kept.retain(|known| !known.excludes(&new));
+        kept.insert(0, new);
         kept.truncate(MAX_PUSH_TOKENS);
-        let expires = now.plus(PUSH_TOKEN_TTL);
-        let header = RecordHeader { kind: PUSH_TOKENS, id: vault_id.as_str(), tag: "", replaces: version, expires };
-        records::write(self.records(), header, &kept).await?;
+        self.replace_push_tokens(SharedRecord { expires_ms: now.plus(PUSH_TOKEN_TTL).0, ..record }, kept).await?;
         self.inner.push_tokens.fetch_add(u64::from(is_new), Ordering::Relaxed);
         Ok(())
     }
 
-    async fn stored_push_tokens(&self, vault: &VaultId, now: Millis) -> Result<(Vec<StoredToken>, u64), PairingError> {
-        let found = records::read::<Vec<StoredToken>>(self.records(), PUSH_TOKENS, vault.as_str(), now).await?;
-        let Some(mut found) = found else { return Ok((Vec::new(), 0)) };
-        found.value.retain(|kept| now.since(Millis(kept.updated_at)) < PUSH_TOKEN_TTL);
-        Ok((found.value, found.version))
+    async fn replace_push_tokens(&self, record: SharedRecord, tokens: Vec<StoredToken>) -> Result<(), PairingError> {
+        let (value, version) = (List::of(&record).replace(tokens), self.records().next_version(record.version));
+        Ok(self.records().store(SharedRecord { value, version, ..record }).await?)
+    }
+
+    /// Returns the tokens that have not expired, and their record, which is empty if the vault has none.
+    async fn stored_push_tokens(
+        &self,
+        vault: &VaultId,
+        now: Millis,
+    ) -> Result<(Vec<StoredToken>, SharedRecord), PairingError> {
+        let (kind, id) = (SharedKind::PushTokens, vault.as_str());
+        let empty = || SharedRecord { kind: kind.into(), id: id.to_owned(), ..SharedRecord::default() };
+        let record = self.records().fetch(kind, id).await?.unwrap_or_else(empty);
+        let mut tokens = List::<StoredToken>::of(&record).entries;
+        tokens.retain(|kept| now.since(Millis(kept.updated_at)) < PUSH_TOKEN_TTL);
+        Ok((tokens, record))
     }
 }
 

@@ -7,18 +7,19 @@ use serde::de::DeserializeOwned;
 use super::{PairingError, is_id};
 use waystation_cluster::Cluster;
 use waystation_cluster::proto::SharedRecord;
+use waystation_cluster::replicated_records::SharedKind;
 use waystation_domain::clock::{Epoch, Millis};
 use waystation_store::StoreError;
 
-/// Replicated records, which every node can read and write. The largest version of a record wins.
+/// Replicated records, which every node can read and write.
 #[async_trait]
 pub trait PairingRecords: Send + Sync {
     /// Reads the record of that kind and id, which must not be empty.
-    async fn fetch(&self, kind: &str, id: &str) -> Result<Option<SharedRecord>, StoreError>;
+    async fn fetch(&self, kind: SharedKind, id: &str) -> Result<Option<SharedRecord>, StoreError>;
 
     /// Reads the records of that kind and tag, each once. Returns at least the first
     /// [`MAX_TAGGED`](waystation_cluster::replicated_records::MAX_TAGGED) of each node.
-    async fn fetch_tagged(&self, kind: &str, tag: &str) -> Result<Vec<SharedRecord>, StoreError>;
+    async fn fetch_tagged(&self, kind: SharedKind, tag: &str) -> Result<Vec<SharedRecord>, StoreError>;
 
     /// Stores a record, which is durable when this returns.
     async fn store(&self, record: SharedRecord) -> Result<(), StoreError>;
@@ -29,11 +30,11 @@ pub trait PairingRecords: Send + Sync {
 
 #[async_trait]
 impl PairingRecords for Cluster {
-    async fn fetch(&self, kind: &str, id: &str) -> Result<Option<SharedRecord>, StoreError> {
+    async fn fetch(&self, kind: SharedKind, id: &str) -> Result<Option<SharedRecord>, StoreError> {
         self.records.fetch(kind, id).await
     }
 
-    async fn fetch_tagged(&self, kind: &str, tag: &str) -> Result<Vec<SharedRecord>, StoreError> {
+    async fn fetch_tagged(&self, kind: SharedKind, tag: &str) -> Result<Vec<SharedRecord>, StoreError> {
         self.records.fetch_tagged(kind, tag).await
     }
 
@@ -57,7 +58,7 @@ pub(super) struct StoredRecord<T> {
 
 /// The key of a record, the version that it replaces, and its expiry.
 pub(super) struct RecordHeader<'a> {
-    pub(super) kind: &'a str,
+    pub(super) kind: SharedKind,
     pub(super) id: &'a str,
     pub(super) tag: &'a str,
     /// The version that it replaces; 0 for a new record.
@@ -68,7 +69,7 @@ pub(super) struct RecordHeader<'a> {
 /// Reads the record of that kind and id, unless it has expired. An invalid id has no record.
 pub(super) async fn read<T: DeserializeOwned>(
     records: &dyn PairingRecords,
-    kind: &str,
+    kind: SharedKind,
     id: &str,
     now: Millis,
 ) -> Result<Option<StoredRecord<T>>, PairingError> {
@@ -84,7 +85,7 @@ pub(super) async fn read<T: DeserializeOwned>(
 /// Reads the records of that kind and tag that have not expired, with their ids.
 pub(super) async fn tagged<T: DeserializeOwned>(
     records: &dyn PairingRecords,
-    kind: &str,
+    kind: SharedKind,
     tag: &str,
     now: Millis,
 ) -> Result<Vec<(String, T)>, PairingError> {
@@ -99,7 +100,7 @@ pub(super) async fn write<T: Serialize + Sync>(
     value: &T,
 ) -> Result<(), PairingError> {
     let record = SharedRecord {
-        kind: header.kind.to_owned(),
+        kind: header.kind.into(),
         id: header.id.to_owned(),
         tag: header.tag.to_owned(),
         value: serde_json::to_vec(value)?.into(),
@@ -144,13 +145,13 @@ pub(super) mod fake {
 
     #[async_trait]
     impl PairingRecords for MemoryRecords {
-        async fn fetch(&self, kind: &str, id: &str) -> Result<Option<SharedRecord>, StoreError> {
+        async fn fetch(&self, kind: SharedKind, id: &str) -> Result<Option<SharedRecord>, StoreError> {
             assert!(!id.is_empty(), "an empty id asks for a tag");
             self.check()?;
-            Ok(self.records.lock().get(&(kind.to_owned(), id.to_owned())).cloned())
+            Ok(self.records.lock().get(&(kind.into(), id.to_owned())).cloned())
         }
 
-        async fn fetch_tagged(&self, kind: &str, tag: &str) -> Result<Vec<SharedRecord>, StoreError> {
+        async fn fetch_tagged(&self, kind: SharedKind, tag: &str) -> Result<Vec<SharedRecord>, StoreError> {
             self.check()?;
             let records = self.records.lock();
             Ok(records.values().filter(|record| record.kind == kind && record.tag == tag).cloned().collect())

@@ -1,5 +1,6 @@
 //! Attachments, frame by frame. `shell/` and the library's tests send real files.
 
+mod erasure;
 mod limits;
 mod moves;
 mod releases;

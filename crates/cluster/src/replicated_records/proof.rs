@@ -5,21 +5,26 @@ use bytes::Bytes;
 use waystation_crypto::ed25519::{PUBLIC_KEY_BYTES, PublicKey};
 
 /// The decoded record of a recovery proof.
+#[non_exhaustive]
 pub struct StoredProof {
     /// The proven key of the client that stored the proof, if it had one. Only that key may replace or purge the proof.
     pub owner: Option<PublicKey>,
     /// `None` after a purge.
     pub proof: Option<Bytes>,
+    /// The version of the record.
     pub version: u64,
 }
 
 /// Encodes a record's value: one byte of flags (1: has a proof, 2: has an owner), then the owner's key, then the proof.
+#[must_use]
 pub fn encode(owner: Option<&PublicKey>, proof: Option<&[u8]>) -> Bytes {
     let flags = u8::from(proof.is_some()) | u8::from(owner.is_some()) << 1;
     let owner = owner.map_or(&[][..], |key| &key.0);
     [&[flags], owner, proof.unwrap_or_default()].concat().into()
 }
 
+/// Decodes a record's value, or returns `None` if it is malformed.
+#[must_use]
 pub fn decode(value: &Bytes, version: u64) -> Option<StoredProof> {
     let flags = *value.first()?;
     let rest = value.slice(1..);
