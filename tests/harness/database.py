@@ -47,6 +47,11 @@ class Database:
         if (self._data / "postmaster.pid").exists():
             self._run("pg_ctl", "stop", "--mode=immediate")
 
+    def process_ids(self) -> list[int]:
+        """The ids of the server's main process and of its children."""
+        main = int((self._data / "postmaster.pid").read_text().split()[0])
+        return [main, *map(int, subprocess.check_output(["pgrep", "--parent", str(main)]).split())]
+
     def execute(self, sql: str) -> str:
         """Returns a line for each row, with `|` between its values."""
         return self._run("psql", "--no-psqlrc", "--no-align", "--tuples-only", "-vON_ERROR_STOP=1", self.url, text=sql)

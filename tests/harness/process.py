@@ -1,7 +1,9 @@
 """A process that ends with the block that started it."""
 
+import os
 import subprocess
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Self
 
@@ -72,3 +74,22 @@ class Process:
 def in_control_group(group: Path) -> list[str]:
     """Returns the start of a command that runs in this control group."""
     return ["sh", "-ec", 'echo $$ >"$0"; exec "$@"', str(group / "cgroup.procs")]
+
+
+@contextmanager
+def cpu_group(name: str) -> Iterator[Path]:
+    """Yields a new control group for CPU time, of cgroup v1 or v2. Its processes must end before the block does."""
+    top = Path("/sys/fs/cgroup")
+    if is_v2 := (top / "cgroup.subtree_control").exists():
+        (top / "cgroup.subtree_control").write_text("+cpu")
+    group = (top if is_v2 else top / "cpu") / f"waystation-{name}-{os.getpid()}"
+    group.mkdir()
+    try:
+        yield group
+    finally:
+        group.rmdir()
+
+
+def limit_cpu(group: Path, millicores: int) -> None:
+    """Grants a group its time in periods of 100 ms, which is the default of the kernel and of Kubernetes."""
+    (group / ("cpu.max" if (group / "cpu.max").exists() else "cpu.cfs_quota_us")).write_text(str(millicores * 100))

@@ -4,6 +4,7 @@ The last line is the verdict, and the exit code is 0 only if all holds. README.m
 """
 
 import argparse
+import os
 import signal
 import sys
 import threading
@@ -11,6 +12,7 @@ import time
 import traceback
 from pathlib import Path
 
+from tests.harness.history import writer
 from tests.harness.tools import installed, javascript, provided
 from tests.nemesis import checks
 from tests.nemesis.history import History
@@ -44,6 +46,7 @@ def argument_parser():
     add("--regions", type=int, choices=(3, 4, 5), default=Plan.regions, help="the size of a federation")
     add("--loss", type=float, default=Plan.loss, help="percent of the packets that the lines between regions lose")
     add("--mbit", type=float, default=Plan.mbit, help="Mbit/s in each direction of a line between regions")
+    add("--users", type=int, default=0, help="begin on stores that have a history with so many users")
     add("--rate", type=int, default=40, help="blobs a second")
     add("--churners", type=int, default=2, help="clients that store, purge and look without a pause")
     add("--messages", type=int, default=10_000, help="small messages of the load `library`, half in each direction")
@@ -64,6 +67,8 @@ def plan_of(options):
         raise ValueError("--mbit must be above 0")
     if not 0 <= options.loss < 100:
         raise ValueError("--loss must be at least 0 and below 100")
+    if options.users and options.load == "library":
+        raise ValueError("the load library waits for empty stores, and so cannot have --users")
     settings = dict(pair.split("=", 1) for pair in options.env)
     if options.load == "library":
         # Expired notices count as blobs until they are swept, and the run waits for empty stores.
@@ -71,7 +76,7 @@ def plan_of(options):
     binary = provided("tools/binary.sh")
     old_binary = provided("with-release.sh", "--print").resolve() if options.setup.endswith("mixed") else None
     lines = {"mbit": options.mbit, "regions": options.regions, "loss": options.loss}
-    return Plan(binary, options.setup, nodes, options.skew, old_binary, settings, **lines)
+    return Plan(binary, options.setup, nodes, options.skew, old_binary, settings, users=options.users, **lines)
 
 
 def faults_of(options):
@@ -130,6 +135,8 @@ LOADS = {"protocol": exercise, "library": exercise_library}
 
 
 def fetch_programs(options):
+    if options.users:
+        os.environ["HISTORY_BINARY"] = str(writer())
     if options.setup.endswith("postgres"):
         provided("tools/postgres-programs.sh")
     if options.load == "library":

@@ -1,7 +1,6 @@
 """Clusters of the relay and of NATS, with each node under a CPU quota of its own."""
 
 import json
-import os
 import secrets
 import socket
 import tempfile
@@ -12,7 +11,7 @@ from pathlib import Path
 from tests.harness.certificates import Authority
 from tests.harness.node import Node
 from tests.harness.ports import free_ports
-from tests.harness.process import Process, in_control_group
+from tests.harness.process import Process, cpu_group, in_control_group, limit_cpu
 from tests.harness.until import until
 
 # No client reaches a limit of its own, so that only the node's answer to overload can refuse it.
@@ -80,10 +79,8 @@ class Cluster(ExitStack):
             self._create(plain, f"CONSUMER.CREATE.{name}.{number}", request)
 
     def limit(self, millicores: int) -> None:
-        """Grants each node its time in periods of 100 ms, which is the default of the kernel and of Kubernetes."""
         for group in self._groups:
-            file = "cpu.max" if (group / "cpu.max").exists() else "cpu.cfs_quota_us"
-            (group / file).write_text(str(millicores * 100))
+            limit_cpu(group, millicores)
 
     def check_runs(self) -> None:
         for process in self.processes:
@@ -100,15 +97,10 @@ class Cluster(ExitStack):
         self.ports.append(port)
 
     def _confine(self) -> list[str]:
-        """Returns the start of a command that runs in a new control group, of cgroup v1 or v2."""
+        """Returns the start of a command that runs in a new control group."""
         if not self._has_quota:
             return []
-        top = Path("/sys/fs/cgroup")
-        if is_v2 := (top / "cgroup.subtree_control").exists():
-            (top / "cgroup.subtree_control").write_text("+cpu")
-        group = (top if is_v2 else top / "cpu") / f"waystation-overload-{os.getpid()}-{len(self._groups)}"
-        group.mkdir()
-        self.callback(group.rmdir)
+        group = self.enter_context(cpu_group(f"overload-{len(self._groups)}"))
         self._groups.append(group)
         # With one core a node starts quickly, and chooses as many threads as under a smaller quota.
         self.limit(1000)

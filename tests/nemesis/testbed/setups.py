@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
 
+from tests.harness.history import write_history
 from tests.nemesis.testbed.clock import skewed_clock
 from tests.nemesis.testbed.database import Database
 from tests.nemesis.testbed.lines import Lines
@@ -52,6 +53,7 @@ class Plan:
     mbit: float = 10
     regions: int = 3
     loss: float = 0
+    users: int = 0
 
     def is_release_before(self, *version: int) -> bool:
         """Whether there is an old binary, and it is from before this version."""
@@ -212,6 +214,13 @@ class Testbed:
             self.skewed_node = self.nodes[-1]
             self.skewed_node.settings |= skewed_clock(self.plan.skew, self._folder)
 
+    def _write_history(self) -> None:
+        def stores(cluster: str) -> dict[str, object]:
+            first = {node.database or node: node for node in reversed(self.members(cluster))}.values()
+            return {node.name: node.database.url if node.database else self._folder / node.name for node in first}
+
+        write_history(self.plan.users, map(stores, self.clusters), push_service="https://push.test")
+
     def _kill_all(self):
         for node in self.all_nodes_ever:
             node.kill()
@@ -224,6 +233,8 @@ class Testbed:
             self._federate(cleanup)
         cleanup.callback(self._kill_all)
         self._add_first_nodes()
+        if self.plan.users:
+            self._write_history()
         special = {"old_node": None, "database_cluster": self.database_cluster}
         # The checks excuse the known faults of releases before 0.3.0.
         if self.plan.is_release_before(0, 3):

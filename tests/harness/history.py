@@ -1,0 +1,51 @@
+"""Stores with many users, as `crates/history` writes them. Its documentation says what each user has."""
+
+import hashlib
+import os
+import subprocess
+from collections.abc import Iterable, Mapping
+from functools import cache
+from pathlib import Path
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+from tests.harness.tools import ROOT
+
+REAL_KEYS = 20_000
+BLOBS = 3
+
+
+@cache
+def writer() -> Path:
+    """Returns the program that `HISTORY_BINARY` names, or else builds it."""
+    if given := os.environ.get("HISTORY_BINARY"):
+        return Path(given).resolve()
+    subprocess.run(["cargo", "build", "--release", "-p", "waystation", "-p", "waystation-history"], cwd=ROOT, check=True)
+    folder = subprocess.check_output(["bash", "-c", ". scripts/tools/paths.sh && target_dir"], cwd=ROOT, text=True)
+    return ROOT / folder.strip() / "release/waystation-history"
+
+
+def write_history(users: int, clusters: Iterable[Mapping[str, object]], **options: object) -> None:
+    """Each cluster maps the ids of its nodes to their data directories, or that of one node to the URL of a database."""
+    options = {"users": users, "purges": users // 10, "erased": users * 3 // 100, "tokens": users // 10} | options
+    flags = [f"--{name.replace('_', '-')}={value}" for name, value in options.items()]
+    stores = [",".join(f"{node}={place}" for node, place in cluster.items()) for cluster in clusters]
+    subprocess.run([writer(), *flags, *stores], check=True)
+
+
+def key_of(user: int) -> Ed25519PrivateKey:
+    """The key of one of the first `REAL_KEYS` users."""
+    return Ed25519PrivateKey.from_private_bytes(user.to_bytes(32))
+
+
+def name_of(user: int) -> str:
+    return (key_of(user).public_key().public_bytes_raw() if user < REAL_KEYS else _noise(user)).hex()
+
+
+def stores_of(user: int, stores: int) -> list[int]:
+    """The number of the store that has each of the user's blobs, which is also the blob's first byte."""
+    return [byte % stores for byte in _noise(user)[:BLOBS]]
+
+
+def _noise(user: int) -> bytes:
+    return hashlib.sha256(user.to_bytes(32)).digest()

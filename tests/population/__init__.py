@@ -1,0 +1,1 @@
+"""A benchmark of restarts, erasures and pushes on stores with many users."""
