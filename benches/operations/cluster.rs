@@ -26,8 +26,8 @@ const WAVE: usize = 10;
 /// Time for which the CPU time of the nodes is measured after each wave.
 const SAMPLE: Duration = Duration::from_secs(3);
 
-/// The age at which a node first sweeps its store and asks all others for their clocks, and the longest time that such a
-/// sweep or a measurement takes.
+/// The age at which a node first sweeps its store and asks all others for their clocks, and the longest time that such
+/// a sweep or a measurement takes.
 const FIRST_SWEEP: Duration = Duration::from_secs(300);
 const SWEEP_MARGIN: Duration = Duration::from_secs(60);
 
@@ -164,7 +164,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits for the first sweeps of all nodes if one could fall into the next measurement, whose frames it would add to.
+    /// Waits for the first sweeps of all nodes if one could fall into the next measurement, whose frames it would add
+    /// to.
     pub fn avoid_first_sweeps(&self) {
         if let [first, .., last] = self.starts[..]
             && first.elapsed() + SWEEP_MARGIN > FIRST_SWEEP

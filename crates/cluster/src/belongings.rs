@@ -12,10 +12,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
+use prost::Message;
 
-use crate::claims::bindings;
+use crate::claims::binding;
+use crate::proto::SharedRecord;
 use crate::purges::Subject;
-use crate::replicated_records::{self, SharedKind};
+use crate::replicated_records::{SharedKind, proof};
 use waystation_domain::clock::Millis;
 use waystation_domain::mailbox::attachment::OwnerHash;
 use waystation_domain::principal::Principal;
@@ -45,10 +47,13 @@ impl Entry {
     pub fn of(key: &[u8], record: &Record) -> Option<Self> {
         let owner = match RecordKind::of(key)? {
             RecordKind::Binding => {
-                let (name, binding) = bindings::parse(key, record)?;
+                let (name, binding) = binding::parse(key, record)?;
                 (*name.name != hex::encode(&binding.key)).then(|| OwnerHash::of(&binding.key))?
             }
-            RecordKind::Replicated => OwnerHash::of(&replicated_records::owner_of(key, record)?),
+            RecordKind::Replicated => {
+                SharedKind::ALL.iter().find(|kind| kind.has_owner() && key.starts_with(&kind.prefix()))?;
+                OwnerHash::of(&proof::owner(&SharedRecord::decode(record.value.clone()).ok()?)?)
+            }
             RecordKind::Purge => OwnerHash::of(&hex::decode(key.strip_prefix(&*Subject::Devices("").key())?).ok()?),
             _ => return None,
         };
@@ -96,7 +101,7 @@ pub async fn renew(store: &dyn Records, entries: Vec<Entry>) -> Result<(), Store
 /// # Errors
 /// When the store fails.
 pub async fn renew_records(store: &dyn Records) -> Result<(), StoreError> {
-    let names = [Principal::mailbox_token(""), Principal::vault("")].map(|name| bindings::key_of(&name));
+    let names = [Principal::mailbox_token(""), Principal::vault("")].map(|name| binding::key_of(&name));
     let kinds = SharedKind::ALL.iter().filter(|kind| kind.has_owner()).map(|kind| kind.prefix());
     for prefix in names.into_iter().chain(kinds).chain([Subject::Devices("").key()]).collect::<Vec<_>>() {
         let mut after = None;

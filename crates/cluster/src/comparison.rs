@@ -16,8 +16,10 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use prost::Message;
 use siphasher::sip::SipHasher13;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep};
 
-use crate::claims::bindings;
+use crate::claims::binding;
 use crate::links::{AskError, Links};
 use crate::proto::{self, CompareRows, RowsCompared, SharedRecord, frame::Body, reply, row::Row};
 use crate::purges::{PURGES, PurgeHandler};
@@ -33,9 +35,13 @@ pub(crate) const PAGE: usize = 1_024;
 /// Timeout for another node to compare or store a page.
 pub const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The number of pages in flight to a federated cluster, which hides the round trip. Another node gets one at a time,
-/// which leaves both nodes time for their clients.
+/// The number of pages in flight to a federated cluster, which hides the round trip. Another node gets one at a time.
 const DISTANT_PAGES: usize = 8;
+
+/// After a full page, a comparison with another node rests for this multiple of the time that the page took, up to a
+/// limit. Clients reconnect after a restart too, and must get most of the CPU time.
+const REST_FACTOR: u32 = 4;
+const MAX_REST: Duration = Duration::from_millis(500);
 
 /// Most rows of its own that a node reads to answer one page. Rows that it has not found by then count as unknown.
 const MAX_READ: usize = 8 * PAGE;
@@ -99,6 +105,8 @@ pub struct Rows {
     pub(crate) store: Arc<dyn Records>,
     /// The handler of the records of purges, which is empty until the mailbox service has started.
     pub purges: Slot<dyn PurgeHandler>,
+    /// Comparisons rest in turn, so that several together take no more CPU time than one.
+    resting: Mutex<()>,
 }
 
 /// One comparison of the rows with a prefix. After a failure, it goes on with the page that has failed.
@@ -118,6 +126,7 @@ struct Page {
     after: Bytes,
     until: Bytes,
     rows: Vec<(Bytes, Record)>,
+    begun: Instant,
 }
 
 impl<'a> Comparison<'a> {
@@ -145,7 +154,15 @@ impl<'a> Comparison<'a> {
     pub async fn run<O: Other>(&mut self, other: &O) -> Result<(), O::Error> {
         let (this, mut position) = (&*self, self.position());
         let pages = stream::try_unfold(Some(this.position()), move |after| this.read_page(after));
-        let compared = pages.err_into().map_ok(move |page| this.compare_page(page, other));
+        let compared = pages.err_into().map_ok(move |page| async move {
+            let (begun, rests) = (page.begun, this.pages_in_flight == 1 && page.rows.len() == PAGE);
+            let until = this.compare_page(page, other).await?;
+            if rests {
+                let (rest, _turn) = ((begun.elapsed() * REST_FACTOR).min(MAX_REST), this.rows.resting.lock().await);
+                sleep(rest).await;
+            }
+            Ok(until)
+        });
         let compared = compared.try_buffered(this.pages_in_flight).boxed().map_ok(|until| position = until);
         let result = compared.try_collect().await;
         self.position = position;
@@ -154,17 +171,17 @@ impl<'a> Comparison<'a> {
 
     /// Reads the page that follows a key. The last page is empty, and covers all keys after the last row.
     async fn read_page(&self, after: Option<Bytes>) -> Result<Option<(Page, Option<Bytes>)>, StoreError> {
-        let Some(after) = after else { return Ok(None) };
+        let (Some(after), begun) = (after, Instant::now()) else { return Ok(None) };
         let rows = self.rows.store.scan(&self.prefix, Some(&after), PAGE, time::now()).await?;
         let last = rows.last().map(|(key, _)| key.clone());
         // Keys are UTF-8, in which the byte 0xff does not occur.
         let until = last.clone().unwrap_or_else(|| [&self.prefix[..], &[0xff]].concat().into());
-        Ok(Some((Page { after, until, rows }, last)))
+        Ok(Some((Page { after, until, rows, begun }, last)))
     }
 
     /// Repairs one page, and returns the key at which it ends.
     async fn compare_page<O: Other>(&self, page: Page, other: &O) -> Result<Bytes, O::Error> {
-        let Page { after, until, mut rows } = page;
+        let Page { after, until, mut rows, .. } = page;
         let read = rows.len();
         rows.retain(|(key, _)| other.keeps(key));
         let fingerprints = self.rows.fingerprints(&rows, self.salt);
@@ -210,7 +227,7 @@ impl<'a> Comparison<'a> {
 
 impl Rows {
     pub(crate) fn new(store: Arc<dyn Records>) -> Arc<Self> {
-        Arc::new(Self { store, purges: Slot::default() })
+        Arc::new(Self { store, purges: Slot::default(), resting: Mutex::default() })
     }
 
     /// Answers a request for a range that begins with `prefix`. No row outside that prefix is read.
@@ -307,8 +324,8 @@ fn digest<'a>(fingerprints: impl IntoIterator<Item = &'a u64>) -> u64 {
 
 /// Decodes a stored key binding or replicated record for the wire.
 pub(crate) fn decode((key, record): (Bytes, Record)) -> Option<Row> {
-    match bindings::parse(&key, &record) {
-        Some((name, binding)) => Some(Row::Binding(bindings::bound(&name, &binding))),
+    match binding::parse(&key, &record) {
+        Some((name, binding)) => Some(Row::Binding(binding::bound(&name, &binding))),
         None => SharedRecord::decode(record.value).ok().map(Row::Replicated),
     }
 }

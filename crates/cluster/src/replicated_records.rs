@@ -1,8 +1,8 @@
 //! Replicated records: small durable records that every node can find, such as pairing claims.
 //!
-//! A record is stored on the node that wrote it and at its [home](Home), which is usually the two owner nodes of its id.
-//! A look-up by id asks this node and the owners, and all other nodes if none of them has it; a look-up by tag asks the
-//! nodes that the index lists for it. Nodes that share a store count as one, and never ask each other.
+//! A record is stored on the node that wrote it and at its [home](Home), which is usually the two owner nodes of its
+//! id. A look-up by id asks this node and the owners, and all other nodes if none of them has it; a look-up by tag asks
+//! the nodes that the index lists for it. Nodes that share a store count as one, and never ask each other.
 //!
 //! | file | content |
 //! |---|---|
@@ -47,7 +47,6 @@ use filter::Filter;
 pub use filter::PUSHES;
 pub use kinds::{Home, Merge, Reach, Removal, Room, Rules, SharedKind};
 pub use releases::{MAX_RELEASES, Release};
-pub(crate) use removal::owner_of;
 pub use repair::GRACE;
 use repair::Repairs;
 use waystation_domain::ids::NodeRun;

@@ -97,7 +97,8 @@ impl Store {
 }
 
 impl History {
-    /// Writes the history into the stores of federated clusters. Each cluster gets all records, and a share of the blobs.
+    /// Writes the history into the stores of federated clusters. Each cluster gets all records, and a share of the
+    /// blobs.
     ///
     /// # Errors
     /// When a store fails.

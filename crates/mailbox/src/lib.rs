@@ -65,6 +65,6 @@ pub const MAX_NAME_BYTES: usize = 256;
 /// size are refused one by one.
 pub const OVERSIZE_FACTOR: usize = 8;
 
-/// Maximum number of purges that are recorded for one mailbox. Five cover an erasure, a later purge without an [author],
-/// one by a client without a proof, and those of two keys that claim the same routing token.
+/// Maximum number of purges that are recorded for one mailbox. Five cover an erasure, a later purge without an
+/// [author], one by a client without a proof, and those of two keys that claim the same routing token.
 const MAX_PURGE_AUTHORS: usize = 5;

@@ -133,7 +133,7 @@ async fn a_mailbox_stream_follows_a_renewal_that_its_node_has_missed_and_ends_wi
     let pass = pass_of(&nodes[0], peer.id).await;
     let renewed = SharedRecord { version: pass.version + 2, ..pass.clone() };
     here.merge(&renewed).await.unwrap();
-    there.merge(&expiring(pass)).await.unwrap();
+    there.announce(there.merge(&expiring(pass)).await.unwrap()).await;
     until_async("the renewal is fetched", async || pass_of(&nodes[1], peer.id).await == renewed).await;
     client.store("m", &id('b'), b"x").await;
 

@@ -53,8 +53,8 @@ impl Claims {
         Ok(self.inner.bindings.get(principal).await?.map(|binding| binding.key))
     }
 
-    /// The names that this node's store binds to a key, except for the key's own id, each with the epoch of its binding.
-    /// They are found among the key's [belongings].
+    /// The names that this node's store binds to a key, except for the key's own id, each with the epoch of its
+    /// binding. They are found among the key's [belongings].
     ///
     /// # Errors
     /// When the store fails.

@@ -11,7 +11,7 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `bindings` | the bindings and nonces in this node's store |
+//! | `binding`, `bindings` | the forms of one binding, and the bindings and nonces in this node's store |
 //! | `claim` | handles a claim at the client's node |
 //! | `owner` | decides a claim at an owner node, and creates the binding |
 //! | `lookup` | finds out whether a key owns a name |
@@ -24,6 +24,7 @@
 //! | `moves` | imports bindings from a former store and from evacuated nodes |
 
 mod announce;
+pub(crate) mod binding;
 pub mod bindings;
 mod catch_up;
 mod catch_up_state;

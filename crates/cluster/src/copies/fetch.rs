@@ -2,8 +2,8 @@
 //!
 //! The other clusters would send these rows anyway, but only once they have called back, and then to whichever node
 //! answers. A load balancer does not even let them reach a node that is not ready. So the node asks over its own links,
-//! with the pages and digests of a [comparison](crate::comparison). Other records need no fetch: the node's own comparison
-//! brings back the later versions of those that it has.
+//! with the pages and digests of a [comparison](crate::comparison). Other records need no fetch: the node's own
+//! comparison brings back the later versions of those that it has.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -168,6 +168,13 @@ impl Links {
         links.get(&run.node).is_some_and(|link| link.run == *run && link.silence.is_silent(time::monotonic()))
     }
 
+    /// Whether a node is silent because its link is down. One whose link is up may only be slow.
+    #[must_use]
+    pub fn is_unlinked(&self, run: &NodeRun) -> bool {
+        let links = self.inner.links.read();
+        links.get(&run.node).is_some_and(|link| link.run == *run && link.silence.is_unlinked(time::monotonic()))
+    }
+
     /// Opens links to new members of `view`, and closes those to nodes that are not in it any more.
     pub fn follow(&self, view: &View) {
         let inner = &self.inner;

@@ -65,8 +65,11 @@ impl Silence {
     }
 
     pub fn is_silent(&self, now: Millis) -> bool {
-        let elapsed = |since: &AtomicU64| now.since(Millis(since.load(Ordering::Relaxed)));
-        elapsed(&self.unanswered_since) >= UNANSWERED || elapsed(&self.down_since) >= UNLINKED
+        now.since(Millis(self.unanswered_since.load(Ordering::Relaxed))) >= UNANSWERED || self.is_unlinked(now)
+    }
+
+    pub fn is_unlinked(&self, now: Millis) -> bool {
+        now.since(Millis(self.down_since.load(Ordering::Relaxed))) >= UNLINKED
     }
 
     /// Returns the timeout to use for a request: at most [`SHORT_TIMEOUT`] if the node is silent. A timeout above

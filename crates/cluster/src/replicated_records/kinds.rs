@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 
+use waystation_store::RecordKind;
+
 /// Which stores keep the records of a kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
@@ -170,7 +172,7 @@ impl SharedKind {
     /// The prefix of the keys of its records.
     #[must_use]
     pub fn prefix(self) -> Bytes {
-        super::row(self.name(), "")
+        format!("{}{}/", RecordKind::Replicated.prefix(), self.name()).into()
     }
 
     /// Whether its records are among the [belongings](crate::belongings) of a key.

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use crate::proto::SharedRecord;
 use waystation_crypto::ed25519::{PUBLIC_KEY_BYTES, PublicKey};
 
 /// The decoded record of a recovery proof.
@@ -21,6 +22,11 @@ pub fn encode(owner: Option<&PublicKey>, proof: Option<&[u8]>) -> Bytes {
     let flags = u8::from(proof.is_some()) | u8::from(owner.is_some()) << 1;
     let owner = owner.map_or(&[][..], |key| &key.0);
     [&[flags], owner, proof.unwrap_or_default()].concat().into()
+}
+
+/// The key that owns the proof in a record, if one does.
+pub(crate) fn owner(record: &SharedRecord) -> Option<[u8; PUBLIC_KEY_BYTES]> {
+    Some(decode(&record.value, record.version)?.owner?.0)
 }
 
 /// Decodes a record's value, or returns `None` if it is malformed.

@@ -8,7 +8,7 @@ use futures::future::try_join_all;
 use hex::FromHex;
 
 use super::kinds::{Removal, Rules, SharedKind};
-use super::{ReplicatedRecords, decode, proof, row};
+use super::{ReplicatedRecords, proof, row};
 use crate::belongings;
 use crate::proto::SharedRecord;
 use crate::purges::Subject;
@@ -16,7 +16,7 @@ use waystation_crypto::identity::ClientId;
 use waystation_domain::clock::{Epoch, Millis};
 use waystation_domain::mailbox::MailboxKey;
 use waystation_domain::mailbox::attachment::OwnerHash;
-use waystation_store::{Record, StoreError};
+use waystation_store::StoreError;
 
 /// The number of records that are removed concurrently.
 const PARALLEL: usize = 16;
@@ -58,7 +58,7 @@ impl ReplicatedRecords {
             Removal::WithMailbox => FromHex::from_hex(&record.id).ok().map(|key| Subject::Mailbox(MailboxKey(key))),
             Removal::WithVault => Some(Subject::Devices(&record.id)),
             Removal::WithKey => {
-                name = owner(record).map(hex::encode);
+                name = proof::owner(record).map(hex::encode);
                 name.as_deref().map(Subject::Devices)
             }
             Removal::WithPeer => {
@@ -83,18 +83,8 @@ impl ReplicatedRecords {
             _ => Vec::new(),
         };
         let found = try_join_all(rows.iter().map(|row| self.read(row))).await?.into_iter().flatten();
-        Ok(found.filter(|record| !kind.has_owner() || owner(record) == key).collect())
+        Ok(found.filter(|record| !kind.has_owner() || proof::owner(record) == key).collect())
     }
-}
-
-/// The key among whose [belongings] a stored record is listed, if there is one.
-pub(crate) fn owner_of(key: &[u8], stored: &Record) -> Option<[u8; 32]> {
-    SharedKind::ALL.iter().find(|kind| kind.has_owner() && key.starts_with(&kind.prefix()))?;
-    owner(&decode(stored)?)
-}
-
-fn owner(record: &SharedRecord) -> Option<[u8; 32]> {
-    Some(proof::decode(&record.value, record.version)?.owner?.0)
 }
 
 /// Returns the blank that replaces a record, unless the record is blank already or was written after `until`.

@@ -39,7 +39,8 @@ pub const GRACE: Duration = Duration::from_secs(60);
 /// The same for a store that has no record of earlier keepers, and so only waits for the view to fill.
 const FIRST_GRACE: Duration = Duration::from_secs(3);
 
-/// Delay before a comparison. A node that returns opens two streams and changes the view, and one comparison serves all.
+/// Delay before a comparison. A node that returns opens two streams and changes the view, and one comparison serves
+/// all.
 const DELAY: Duration = Duration::from_millis(500);
 
 /// Backoff (first and longest delay) for repeating a page that has failed.

@@ -1,6 +1,6 @@
 //! Implements `waystation admin erase`, which deletes a user's blobs and records in every store and federated cluster.
-//! The user is given by a public key in hex or Base64, by a peer id, or by the id of a mailbox. The mailbox service does
-//! the work, and this module lists the nodes that have not confirmed it in the response.
+//! The user is given by a public key in hex or Base64, by a peer id, or by the id of a mailbox. The mailbox service
+//! does the work, and this module lists the nodes that have not confirmed it in the response.
 
 use std::collections::BTreeSet;
 

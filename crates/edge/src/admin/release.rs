@@ -19,7 +19,7 @@ impl Service {
         let (kind, name, owner) = self.find_name(&request.name, &request.kind).await?;
         let next_key = match key_in(tidy(&request.to)) {
             None if request.to.is_empty() => self.rival_key(&name, &owner.key).await?,
-            None => return Err(Status::invalid_argument("give the next public key in hex, in base64 or as a peer id")),
+            None => return Err(Status::invalid_argument("give the next public key in hex or base64, or as a peer id")),
             Some(_) if kind == "mailbox" => return Err(Status::invalid_argument("no other key can own a mailbox id")),
             Some(key) => Bytes::copy_from_slice(&key),
         };

@@ -25,8 +25,8 @@ const PARALLEL: usize = 16;
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Acks {
-    /// Deletes this store's copies of those messages that are acknowledged or purged in any store. Returns whether there
-    /// were any.
+    /// Deletes this store's copies of those messages that are acknowledged or purged in any store. Returns whether
+    /// there were any.
     pub async fn delete_retries(&self, mailbox: MailboxKey, messages: Vec<MessageKey>) -> Result<bool, StoreError> {
         let mut has_deleted = false;
         if !self.nodes.other_stores().is_empty() {

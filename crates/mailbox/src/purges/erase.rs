@@ -2,8 +2,8 @@
 //!
 //! An erasure is a purge with the flag `erases`. Like any purge, it reaches every store of every federated cluster, and
 //! a store that is down gets it on its return. Each store deletes the user's mail and uploaded attachments, and its own
-//! copies of the user's records. It finds them among the key's [belongings](waystation_cluster::belongings), so the cost
-//! does not depend on the number of users.
+//! copies of the user's records. It finds them among the key's [belongings](waystation_cluster::belongings), so the
+//! cost does not depend on the number of users.
 //!
 //! The erasure of a key covers all names that were bound to it by then. The node that makes the erasure may not know
 //! all of them, so each store adds those that it knows or learns later, under the same epoch.
@@ -79,8 +79,8 @@ impl Purges {
         Ok(erased)
     }
 
-    /// Removes from this store what an erasure covers beside mail, except what the user has added after `until`. Returns
-    /// the number of deleted blobs.
+    /// Removes from this store what an erasure covers beside mail, except what the user has added after `until`.
+    /// Returns the number of deleted blobs.
     pub(super) async fn erase_here(
         self: &Arc<Self>,
         subject: Subject<'_>,
@@ -141,8 +141,8 @@ impl Purges {
         .boxed()
     }
 
-    /// Whether a name of `key` stands for no key or peer besides. Anybody can claim another user's id as a routing token
-    /// or a vault id, and erasing the claimant must not erase that user.
+    /// Whether a name of `key` stands for no key or peer besides. Anybody can claim another user's id as a routing
+    /// token or a vault id, and erasing the claimant must not erase that user.
     async fn is_only_name_of(&self, name: &Principal, key: [u8; 32]) -> Result<bool, StoreError> {
         let (claims, text) = (&self.context.cluster.claims, name.token().unwrap_or(&name.name));
         let is_other_key = match (name.kind, key_of(text)) {

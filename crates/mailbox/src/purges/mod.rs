@@ -127,8 +127,7 @@ impl Purges {
         if author::is_void(&self.context, author.as_ref()).await? {
             return Ok(0);
         }
-        let epoch = self.next_epoch(&[subject]).await?;
-        Ok(self.purge_everywhere(MailPurge { epoch, author, ..subject.purge() }).await?.deleted)
+        Ok(self.purge_everywhere(MailPurge { author, ..subject.purge() }).await?.deleted)
     }
 
     /// Returns the epoch for a new purge. It exceeds all known epochs of the subjects, because older releases order
@@ -141,13 +140,16 @@ impl Purges {
         Ok(last.saturating_add(1 + u64::from(rand::random::<u16>() >> 1)))
     }
 
-    /// Dates a new purge, applies it here, and sends it to all other stores and federated clusters. Fails if a store
-    /// has not confirmed the purge and it cannot be recorded.
-    async fn purge_everywhere(self: &Arc<Self>, purge: MailPurge) -> Result<Confirmations, PurgeError> {
-        let purge = MailPurge { until_ms: time::now().0, ..purge };
+    /// Dates a new purge, gives it an epoch unless it has one, applies it here, and sends it to all other stores and
+    /// federated clusters. Fails if a store has not confirmed the purge and it cannot be recorded.
+    async fn purge_everywhere(self: &Arc<Self>, mut purge: MailPurge) -> Result<Confirmations, PurgeError> {
+        purge.until_ms = time::now().0;
         // Fix the cutoff now, as the other nodes will. Blobs that arrive later must survive, because their senders are
         // told `Stored`.
         let your_until_ms = self.cutoff().await?.0;
+        if purge.epoch == 0 {
+            purge.epoch = self.next_epoch(Subject::of(&purge).as_slice()).await?;
+        }
         let here = self.apply(&MailPurge { your_until_ms, ..purge.clone() }).await?;
         let elsewhere = self.purge_at(self.nodes.remotes().collect(), &purge, Duration::ZERO).await;
         self.pass_on_through_clusters(&purge, &elsewhere);
@@ -193,8 +195,8 @@ impl Purges {
         }
         let is_safe = self.records.add(subject, &purge).await?;
         if is_safe && is_covered.is_none() {
-            // Delete once more. A blob or a record that was moved here between the first deletion and the purge's record
-            // was not recognized as purged.
+            // Delete once more. A blob or a record that was moved here between the first deletion and the purge's
+            // record was not recognized as purged.
             deleted += self.delete(subject, &purge, until).await?;
         }
         Ok(Purged { deleted, is_safe })
@@ -219,7 +221,8 @@ impl Purges {
         Ok(!is_void().await?)
     }
 
-    /// Applies the purges that concern a name now that it is bound to `key`: its contested purge, and the key's erasure.
+    /// Applies the purges that concern a name now that it is bound to `key`: its contested purge, and the key's
+    /// erasure.
     pub fn owner_changed(self: &Arc<Self>, name: &Principal, key: &Bytes) {
         let (contested, client_id) = (self.contested.lock().remove(name), hex::encode(key));
         if contested.is_none() && (key.is_empty() || *name.name == client_id) {

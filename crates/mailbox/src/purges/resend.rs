@@ -87,8 +87,8 @@ impl Purges {
         error.is_damage()
     }
 
-    /// Applies the purges of these subjects that other stores know and this one may have missed. Returns false if a live
-    /// node has not told them in time. A store that is down or cannot be reached is not waited for.
+    /// Applies the purges of these subjects that other stores know and this one may have missed. Returns false if a
+    /// live node has not told them in time. A store that is down or has no link is not waited for.
     pub async fn learn(self: &Arc<Self>, subjects: &[Subject<'_>]) -> bool {
         let stores = if subjects.is_empty() { Vec::new() } else { self.nodes.other_stores() };
         let open = stores.iter().filter(|(_, node)| !self.nodes.pending.has_purges_of(node).load(Ordering::Relaxed));
@@ -99,7 +99,7 @@ impl Purges {
     async fn learn_from(self: &Arc<Self>, store: &StoreId, subjects: &[Subject<'_>]) -> bool {
         let (cluster, deadline) = (&self.context.cluster, Instant::now() + LEARN_TIMEOUT);
         let is_open = |node: &NodeRun| {
-            !self.nodes.pending.has_purges_of(node).load(Ordering::Relaxed) && !cluster.links.is_silent(node)
+            !self.nodes.pending.has_purges_of(node).load(Ordering::Relaxed) && !cluster.links.is_unlinked(node)
         };
         while let Some(node) = self.nodes.node_of(store).filter(is_open).map(Remote::Node) {
             if Instant::now() >= deadline {

@@ -45,6 +45,8 @@ async fn a_former_owner_drops_its_copies_only_once_both_owners_have_them() {
     }
     a.partition.block(c.member.gossip);
     a.views.send_replace(a.view(&[&b, &c]));
+    b.views.send_replace(b.view(&[&a, &c]));
+    c.views.send_replace(c.view(&[&a, &b]));
     until("one owner is silent", || a.cluster.links.is_silent(&c.member.run)).await;
     let (records, keepers) = (&a.cluster.records, keepers_in(&a.view(&[&b, &c])));
     assert!(records.drop_page(KIND, &KIND.prefix(), &keepers).await.is_err());
