@@ -2,6 +2,7 @@
 
 import argparse
 import asyncio
+import gc
 import resource
 import shutil
 import signal
@@ -80,6 +81,8 @@ def main() -> None:
     # An exit ends the nodes, which the default action of the signal would leave running.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended by a signal"))
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    # A collection among so many clients stops them all, which would count as a wait for the nodes.
+    gc.disable()
     for users in options.users:
         with (
             tempfile.TemporaryDirectory(prefix="waystation-population-") as folder,

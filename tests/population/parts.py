@@ -1,6 +1,7 @@
 """The measurements. Each prints its figures, and leaves the first three nodes running."""
 
 import asyncio
+import itertools
 import math
 import os
 import signal
@@ -55,7 +56,7 @@ async def costs(cluster: Cluster) -> dict[str, Cost]:
 
 async def backlogs(cluster: Cluster) -> None:
     """Measures how long visitors wait for their blobs on the ready nodes, while other users stay connected."""
-    rng, visitors = Random(1), iter(VISITORS)
+    rng, visitors = Random(1), itertools.cycle(VISITORS)
     connected: set[int] = set()
 
     async def stay(number: int) -> None:
@@ -117,7 +118,8 @@ async def _visit_until(
     visits, due = [], time.monotonic()
     while not end.done():
         due += 1 / VISITS_PER_SECOND
-        await asyncio.sleep(due - time.monotonic())
+        if due > time.monotonic():
+            await asyncio.sleep(due - time.monotonic())
         visits.append(asyncio.create_task(visit(next(visitors), due)))
     await end
     return visits
@@ -139,10 +141,15 @@ async def purges(cluster: Cluster) -> None:
 
     async def visit(number: int) -> int:
         user = User(number)
-        await user.visit(node)
-        blobs = await user.backlog()
-        user.close()
-        return len(blobs)
+        while True:
+            try:
+                await user.visit(node)
+                return len(await user.backlog())
+            except LOST:
+                # The node is overloaded, and has told the user to return later.
+                await asyncio.sleep(1)
+            finally:
+                user.close()
 
     for number in LEAVERS[::2]:
         await (user := User(number)).visit(home)
