@@ -8,6 +8,7 @@ import signal
 import subprocess
 import time
 from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from random import Random
 
@@ -142,14 +143,14 @@ async def purges(cluster: Cluster) -> None:
     async def visit(number: int) -> int:
         user = User(number)
         while True:
-            try:
+            # An overloaded node refuses a user, or leaves the backlog incomplete.
+            with suppress(*LOST):
                 await user.visit(node)
-                return len(await user.backlog())
-            except LOST:
-                # The node is overloaded, and has told the user to return later.
-                await asyncio.sleep(1)
-            finally:
-                user.close()
+                if await user.catches_up():
+                    user.close()
+                    return user.blobs
+            user.close()
+            await asyncio.sleep(1)
 
     for number in LEAVERS[::2]:
         await (user := User(number)).visit(home)

@@ -32,11 +32,14 @@ class User(Phone):
         while any(sum(body[0] == store for _, body in self._blobs) < stores.count(store) for store in stores):
             await self._next("EncryptedUpdate")
 
-    async def backlog(self) -> list[bytes]:
-        """Returns all blobs once the node says that none is missing."""
-        while not (await self._next("CaughtUp"))["complete"]:
-            pass
-        return [body for _, body in self._blobs]
+    @property
+    def blobs(self) -> int:
+        """The number of different blobs that have arrived, over all visits."""
+        return len(set(self._blobs))
+
+    async def catches_up(self) -> bool:
+        """Reads the backlog, and returns whether it was complete."""
+        return bool((await self._next("CaughtUp"))["complete"])
 
     async def stay(self) -> None:
         """Acknowledges all blobs, and answers pings until the connection is lost."""

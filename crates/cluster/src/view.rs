@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::node_info::NodeInfo;
+use waystation_domain::clock::Millis;
 use waystation_domain::ids::{Generation, NodeId, NodeRun, StoreId};
 use waystation_domain::placement::{self, KeyHash};
 
@@ -46,6 +47,8 @@ pub struct View {
     pub me: NodeRun,
     /// The live nodes by id, this one included.
     pub members: BTreeMap<NodeId, Member>,
+    /// When this node has last learnt that another one had declared it dead, by the monotonic clock.
+    pub declared_dead_at: Option<Millis>,
 }
 
 /// Another process runs under this node's id, and the cluster prefers it.
@@ -87,7 +90,7 @@ impl View {
         }
         let me = mine.run.clone();
         members.insert(me.node.clone(), mine);
-        (Self { me, members }, superseded)
+        (Self { me, members, declared_dead_at: None }, superseded)
     }
 
     /// The owner nodes of `key`, highest weight first. A node that drains or cannot write owns nothing, unless that

@@ -93,10 +93,14 @@ impl ViewUpdater {
         }
         self.metrics.problems.replace(Kind::NodeIncompatible, incompatible);
         (self.refused, self.incomplete) = (refused, incomplete);
-        let (view, superseded) = View::assemble(self.mine.clone(), members);
+        let (mut view, superseded) = View::assemble(self.mine.clone(), members);
         self.view.send_if_modified(|old| {
+            view.declared_dead_at = old.declared_dead_at;
             let changed = **old != view;
             if changed {
+                if roster.absent.values().any(|absence| *absence == Absence::Rejoining) {
+                    view.declared_dead_at = Some(waystation_platform::time::monotonic());
+                }
                 log_changes(old, &view, roster);
                 *old = Arc::new(view);
             }

@@ -28,6 +28,7 @@ mod tests;
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -94,6 +95,8 @@ pub struct Purges {
     nodes: Arc<Nodes>,
     steps: Mutex<ClockSteps>,
     recent: Mutex<Recent>,
+    /// When the latest complete comparison with another node began, by the monotonic clock.
+    compared_at: AtomicU64,
     /// Lets one purge of a mailbox run at a time, so that none reports before the other has counted. The locks are
     /// striped by the first byte of the mailbox's key.
     deleting: [tokio::sync::Mutex<()>; 256],
@@ -116,6 +119,7 @@ impl Purges {
             nodes: nodes.clone(),
             steps: Mutex::new(ClockSteps::new(Clocks::read())),
             recent: Mutex::default(),
+            compared_at: AtomicU64::default(),
             deleting: std::array::from_fn(|_| tokio::sync::Mutex::default()),
             contested: Mutex::default(),
         })

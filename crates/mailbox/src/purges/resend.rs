@@ -26,6 +26,7 @@ use waystation_cluster::purges::{PURGES, PurgeHandler};
 use waystation_domain::clock::Millis;
 use waystation_domain::ids::{NodeRun, StoreId};
 use waystation_platform::backoff::Backoff;
+use waystation_platform::time;
 use waystation_store::{Record, StoreError};
 
 /// The number of purges that are sent or applied at once. It is a quarter of the concurrent requests that a federated
@@ -39,6 +40,9 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::fro
 /// attempts.
 const LEARN_TIMEOUT: Duration = Duration::from_secs(5);
 const LEARN_DELAY: Duration = Duration::from_millis(50);
+
+/// How long a node that has been declared dead waits for the others, if it has lost all of them.
+const REJOIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The other side of a comparison of purges.
 struct Exchange<'a> {
@@ -55,7 +59,11 @@ impl Purges {
     pub async fn resync(self: &Arc<Self>, with: &Remote) -> bool {
         if let Remote::Node(node) = with {
             let has_all = self.nodes.pending.has_purges_of(node);
-            has_all.store(self.compare(with, Direction::Fetch).await.is_ok(), Ordering::Relaxed);
+            let begun = time::monotonic();
+            if self.compare(with, Direction::Fetch).await.is_ok() {
+                self.compared_at.fetch_max(begun.0, Ordering::Relaxed);
+                has_all.store(true, Ordering::Relaxed);
+            }
         } else {
             // A cluster whose link has ended is compared again over the next one.
             self.compare(with, Direction::Send).await.unwrap_or_default();
@@ -90,10 +98,24 @@ impl Purges {
     /// Applies the purges of these subjects that other stores know and this one may have missed. Returns false if a
     /// live node has not told them in time. A store that is down or has no link is not waited for.
     pub async fn learn(self: &Arc<Self>, subjects: &[Subject<'_>]) -> bool {
-        let stores = if subjects.is_empty() { Vec::new() } else { self.nodes.other_stores() };
+        if subjects.is_empty() {
+            return true;
+        }
+        let stores = self.nodes.other_stores();
+        if stores.is_empty() {
+            let declared_dead_at = self.context.cluster.view.borrow().declared_dead_at;
+            return !self.awaits_others(declared_dead_at, time::monotonic());
+        }
         let open = stores.iter().filter(|(_, node)| !self.nodes.pending.has_purges_of(node).load(Ordering::Relaxed));
         let learnt = open.map(|(store, _)| Box::pin(self.learn_from(store, subjects))).collect::<Vec<_>>();
         !join_all(learnt).await.contains(&false)
+    }
+
+    /// Whether a node that sees no other store must wait for one. The nodes that have declared it dead were alive, and
+    /// have served purges without it. If it does not hear them now, that is probably because it is short of CPU time.
+    pub(super) fn awaits_others(&self, declared_dead_at: Option<Millis>, now: Millis) -> bool {
+        let is_open = |at: Millis| at.0 > self.compared_at.load(Ordering::Relaxed) && now.since(at) < REJOIN_TIMEOUT;
+        declared_dead_at.is_some_and(is_open) && !self.nodes.sees_all_stores()
     }
 
     async fn learn_from(self: &Arc<Self>, store: &StoreId, subjects: &[Subject<'_>]) -> bool {

@@ -247,3 +247,14 @@ async fn an_erasure_finds_all_names_of_a_key_without_reading_those_of_other_user
     };
     assert_eq!(scans.iter().find(|prefix| !is_of_user(prefix)).map(|prefix| prefix.escape_ascii().to_string()), None);
 }
+
+#[tokio::test]
+async fn a_node_that_was_declared_dead_waits_a_minute_for_the_others_unless_it_has_their_purges() {
+    let Parts { purges, nodes, .. } = Node::new().parts;
+    let waits_after = |seconds: u64| purges.awaits_others(Some(Millis(1_000)), Millis(1_000 + seconds * 1_000));
+    assert!(!waits_after(0), "no other node has a store");
+    nodes.expect(["other".parse().unwrap()].into());
+    assert_eq!([waits_after(59), waits_after(60), purges.awaits_others(None, Millis(0))], [true, false, false]);
+    purges.compared_at.store(1_000, Ordering::Relaxed);
+    assert!(!waits_after(0));
+}
