@@ -20,9 +20,9 @@ def writer() -> Path:
     """Returns the program that `HISTORY_BINARY` names, or else builds it."""
     if given := os.environ.get("HISTORY_BINARY"):
         return Path(given).resolve()
-    subprocess.run(["cargo", "build", "--release", "-p", "waystation", "-p", "waystation-history"], cwd=ROOT, check=True)
+    subprocess.run(["cargo", "build", "--release", "-p", "waystation-history", "--example=history"], cwd=ROOT, check=True)
     folder = subprocess.check_output(["bash", "-c", ". scripts/tools/paths.sh && target_dir"], cwd=ROOT, text=True)
-    return ROOT / folder.strip() / "release/waystation-history"
+    return ROOT / folder.strip() / "release/examples/history"
 
 
 def write_history(users: int, clusters: Iterable[Mapping[str, object]], **options: object) -> None:

@@ -104,17 +104,20 @@ async def backlogs(cluster: Cluster) -> None:
 
 async def _visit_until(
     cluster: Cluster, visitors: Iterator[int], rng: Random, end: asyncio.Future[None]
-) -> list[asyncio.Task[float | None]]:
-    async def visit(number: int, begun: float) -> float | None:
-        user, node = User(number), rng.choice(cluster.ready)
-        try:
-            async with asyncio.timeout(PATIENCE_SECONDS):
-                await user.visit(node)
-                await user.receive([store for store in stores_of(number, cluster.stores) if cluster.is_up(store)])
-            user.close()
-        except LOST:
-            return math.inf if node in cluster.ready else None
-        return time.monotonic() - begun
+) -> list[asyncio.Task[float]]:
+    async def visit(number: int, begun: float) -> float:
+        user = User(number)
+        while time.monotonic() < begun + PATIENCE_SECONDS:
+            with suppress(*LOST):
+                async with asyncio.timeout(PATIENCE_SECONDS):
+                    await user.visit(rng.choice(cluster.ready))
+                    await user.receive([store for store in stores_of(number, cluster.stores) if cluster.is_up(store)])
+                user.close()
+                return time.monotonic() - begun
+            # The node has ended, or is overloaded and has refused the user.
+            user = User(number)
+            await asyncio.sleep(1)
+        return math.inf
 
     visits, due = [], time.monotonic()
     while not end.done():
@@ -126,8 +129,8 @@ async def _visit_until(
     return visits
 
 
-def _describe(waits: list[float | None]) -> str:
-    times = sorted(wait for wait in waits if wait is not None)
+def _describe(waits: list[float]) -> str:
+    times = sorted(waits)
     return f"99 % of {len(times)} within {times[math.ceil(len(times) * 0.99) - 1]:.2f} s, all within {times[-1]:.2f} s"
 
 

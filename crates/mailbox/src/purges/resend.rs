@@ -5,7 +5,7 @@
 //! knows when it has them all. Until then, a delivery fetches the purges of its own mailbox first.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -106,8 +106,10 @@ impl Purges {
             let declared_dead_at = self.context.cluster.view.borrow().declared_dead_at;
             return !self.awaits_others(declared_dead_at, time::monotonic());
         }
-        let open = stores.iter().filter(|(_, node)| !self.nodes.pending.has_purges_of(node).load(Ordering::Relaxed));
-        let learnt = open.map(|(store, _)| Box::pin(self.learn_from(store, subjects))).collect::<Vec<_>>();
+        let is_open = |node: &NodeRun| !self.nodes.pending.has_purges_of(node).load(Ordering::Relaxed);
+        let has_one = AtomicBool::new(stores.iter().any(|(_, node)| !is_open(node)));
+        let open = stores.iter().filter(|(_, node)| is_open(node));
+        let learnt = open.map(|(store, _)| Box::pin(self.learn_from(store, subjects, &has_one))).collect::<Vec<_>>();
         !join_all(learnt).await.contains(&false)
     }
 
@@ -118,10 +120,14 @@ impl Purges {
         declared_dead_at.is_some_and(is_open) && !self.nodes.sees_all_stores()
     }
 
-    async fn learn_from(self: &Arc<Self>, store: &StoreId, subjects: &[Subject<'_>]) -> bool {
+    /// Waits for one store's purges. A silent node may only be slow, so it is left out only if this store `has_one`
+    /// other node's purges, which include those that the silent one has passed on.
+    async fn learn_from(self: &Arc<Self>, store: &StoreId, subjects: &[Subject<'_>], has_one: &AtomicBool) -> bool {
         let (cluster, deadline) = (&self.context.cluster, Instant::now() + LEARN_TIMEOUT);
         let is_open = |node: &NodeRun| {
-            !self.nodes.pending.has_purges_of(node).load(Ordering::Relaxed) && !cluster.links.is_unlinked(node)
+            let is_out =
+                cluster.links.is_unlinked(node) || (has_one.load(Ordering::Relaxed) && cluster.links.is_silent(node));
+            !is_out && !self.nodes.pending.has_purges_of(node).load(Ordering::Relaxed)
         };
         while let Some(node) = self.nodes.node_of(store).filter(is_open).map(Remote::Node) {
             if Instant::now() >= deadline {
@@ -133,6 +139,7 @@ impl Purges {
                 false => self.has_older_sent_all(&node).await,
             };
             if has_learnt {
+                has_one.store(true, Ordering::Relaxed);
                 break;
             }
             sleep(LEARN_DELAY).await;

@@ -1,4 +1,5 @@
-//! Writes a history into the stores that its arguments name.
+//! Writes a history into the stores that its arguments name. It is an example, because `cargo install --git` refuses a
+//! repository with a second binary.
 
 use anyhow::Context;
 use clap::Parser;
