@@ -40,7 +40,7 @@ pub enum Merge {
     Tokens,
 }
 
-/// What [removes](super::removal) the records of a kind, apart from their expiry.
+/// What removes the records of a kind, apart from their expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Removal {
