@@ -12,8 +12,9 @@ use waystation_cluster::replicated_records::SharedKind;
 use waystation_edge::admin::RecordCounts;
 use waystation_edge::admin::proto::RecordCount;
 use waystation_observe::metrics::{Metrics, RecordLabel};
+use waystation_platform::time;
 use waystation_runtime::rounds::Rounds;
-use waystation_store::{RecordKind, Records, StoreError};
+use waystation_store::{MAX_PAGE_RECORDS, RecordKind, Records, StoreError};
 
 /// A count reads all records, so the task then rests for this multiple of the count's duration, even if an operator
 /// asks for the status.
@@ -41,6 +42,15 @@ impl RecordCounter {
 
     /// Runs forever.
     pub async fn run(self: Arc<Self>) {
+        // The clients that reconnect after a start need the CPU time more than the first count of a large store does.
+        if self
+            .records
+            .scan(b"", None, MAX_PAGE_RECORDS, time::now())
+            .await
+            .is_ok_and(|it| it.len() == MAX_PAGE_RECORDS)
+        {
+            self.rounds.next(MIN_INTERVAL).await;
+        }
         loop {
             let took = self.rounds.run(async { self.count().await.inspect_err(|_| self.forget()) }).await;
             // A failed count may have been slow because of an outage, which is no reason to delay the next.

@@ -32,7 +32,7 @@ use waystation_cluster::{Cluster, ClusterSettings};
 use waystation_config::Config;
 use waystation_crypto::noise::Responder;
 use waystation_domain::clock::Millis;
-use waystation_domain::ids::NodeRun;
+use waystation_domain::ids::{Generation, NodeRun};
 use waystation_edge::Edge;
 use waystation_edge::auth::Auth;
 use waystation_edge::tls::Certificates;
@@ -140,7 +140,8 @@ impl<'a> Start<'a> {
             supervisor.clone(),
         );
         vault.start(config)?;
-        let mailbox = self.start_mailbox(&cluster, &membership, &stores, &http.edge, noise.clone()).await;
+        let last_run = stamped.as_ref().and_then(|stamped| stamped.last_run);
+        let mailbox = self.start_mailbox(&cluster, &membership, &stores, &http.edge, noise.clone(), last_run).await;
         let move_in = MoveIn::prepare(&stores, &cluster, &mailbox, metrics).await?;
         let p2p = self.start_p2p(&cluster, &membership, &stores, turn_credentials.clone(), tls_port.clone()).await?;
         let keys = ClientKeys {
@@ -291,6 +292,7 @@ impl<'a> Start<'a> {
         stores: &Stores,
         edge: &Edge,
         noise: Responder,
+        last_run: Option<Generation>,
     ) -> MailboxService {
         let parts = MailboxParts {
             store: stores.mailboxes.clone(),
@@ -304,7 +306,7 @@ impl<'a> Start<'a> {
             supervisor: self.supervisor.clone(),
         };
         let mailbox = MailboxService::new(self.config, parts);
-        mailbox.start(self.joining.clone()).await;
+        mailbox.start(self.joining.clone(), last_run).await;
         if self.config.web_push.contact.is_some()
             && let Err(error) = membership.publish(PUSHES, "1").await
         {

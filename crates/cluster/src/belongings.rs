@@ -6,7 +6,7 @@
 //!
 //! The entries have the prefix of leases, which also concern only one store. With a record kind of their own, an older
 //! release could not complete an evacuation after a rollback. Such a release writes no entries either, so the mailbox
-//! service adds the missing ones at each start.
+//! service adds the missing ones if one may have used the store.
 
 use std::time::Duration;
 
@@ -96,20 +96,12 @@ pub async fn renew(store: &dyn Records, entries: Vec<Entry>) -> Result<(), Store
     Ok(())
 }
 
-/// Adds the missing entries of all records.
-///
-/// # Errors
-/// When the store fails.
-pub async fn renew_records(store: &dyn Records) -> Result<(), StoreError> {
+/// The key prefixes of the records that may need an entry.
+#[must_use]
+pub fn prefixes() -> Vec<Bytes> {
     let names = [Principal::mailbox_token(""), Principal::vault("")].map(|name| binding::key_of(&name));
     let kinds = SharedKind::ALL.iter().filter(|kind| kind.has_owner()).map(|kind| kind.prefix());
-    for prefix in names.into_iter().chain(kinds).chain([Subject::Devices("").key()]).collect::<Vec<_>>() {
-        let mut after = None;
-        while let Some(page) = store.next_page(&prefix, &mut after, MAX_PAGE_RECORDS).await? {
-            renew(store, page.iter().filter_map(|(key, record)| Entry::of(key, record)).collect()).await?;
-        }
-    }
-    Ok(())
+    names.into_iter().chain(kinds).chain([Subject::Devices("").key()]).collect()
 }
 
 /// Returns the keys of the belongings of `owner` that begin with `prefix`.

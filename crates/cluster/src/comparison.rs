@@ -6,21 +6,21 @@
 //! lacks. Both sides read all their rows. In exchange, nothing depends on a log or a cursor, which a restored backup or
 //! a rollback to an older release would silently invalidate.
 
-use std::collections::HashSet;
 use std::hash::Hasher;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use foldhash::{HashMap, HashSet};
 use futures::{StreamExt, TryStreamExt, stream};
 use prost::Message;
 use siphasher::sip::SipHasher13;
-use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::claims::binding;
 use crate::links::{AskError, Links};
+use crate::pace::Pace;
 use crate::proto::{self, CompareRows, RowsCompared, SharedRecord, frame::Body, reply, row::Row};
 use crate::purges::{PURGES, PurgeHandler};
 use waystation_domain::ids::NodeRun;
@@ -37,11 +37,6 @@ pub const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The number of pages in flight to a federated cluster, which hides the round trip. Another node gets one at a time.
 const DISTANT_PAGES: usize = 8;
-
-/// After a full page, a comparison with another node rests for this multiple of the time that the page took, up to a
-/// limit. Clients reconnect after a restart too, and must get most of the CPU time.
-const REST_FACTOR: u32 = 4;
-const MAX_REST: Duration = Duration::from_millis(500);
 
 /// Most rows of its own that a node reads to answer one page. Rows that it has not found by then count as unknown.
 const MAX_READ: usize = 8 * PAGE;
@@ -83,6 +78,9 @@ pub trait Other: Sync {
     /// Why a step has failed.
     type Error: From<StoreError> + Send;
 
+    /// Whether both stores should have all rows. Otherwise their digests never match, and are not tried.
+    const KEEPS_ALL: bool = true;
+
     /// Sends a request. Returns `None` if the other side cannot compare, so that it seems to lack all rows.
     async fn ask(&self, request: CompareRows) -> Result<Option<RowsCompared>, Self::Error>;
 
@@ -100,13 +98,13 @@ pub trait Other: Sync {
     }
 }
 
-/// This node's store, as comparisons read it.
+/// This node's store, as comparisons and other background work read it.
 pub struct Rows {
     pub(crate) store: Arc<dyn Records>,
     /// The handler of the records of purges, which is empty until the mailbox service has started.
     pub purges: Slot<dyn PurgeHandler>,
-    /// Comparisons rest in turn, so that several together take no more CPU time than one.
-    resting: Mutex<()>,
+    /// The pace of comparisons with other nodes, and of all other readings of the whole store.
+    pub pace: Pace,
 }
 
 /// One comparison of the rows with a prefix. After a failure, it goes on with the page that has failed.
@@ -114,7 +112,7 @@ pub struct Comparison<'a> {
     rows: &'a Rows,
     prefix: Bytes,
     direction: Direction,
-    /// See [`Rows::fingerprint`].
+    /// See [`Rows::fingerprints`].
     salt: u64,
     pages_in_flight: usize,
     /// The key up to which the stores have been compared.
@@ -158,8 +156,7 @@ impl<'a> Comparison<'a> {
             let (begun, rests) = (page.begun, this.pages_in_flight == 1 && page.rows.len() == PAGE);
             let until = this.compare_page(page, other).await?;
             if rests {
-                let (rest, _turn) = ((begun.elapsed() * REST_FACTOR).min(MAX_REST), this.rows.resting.lock().await);
-                sleep(rest).await;
+                this.rows.pace.rest(begun).await;
             }
             Ok(until)
         });
@@ -182,26 +179,26 @@ impl<'a> Comparison<'a> {
     /// Repairs one page, and returns the key at which it ends.
     async fn compare_page<O: Other>(&self, page: Page, other: &O) -> Result<Bytes, O::Error> {
         let Page { after, until, mut rows, .. } = page;
-        let read = rows.len();
-        rows.retain(|(key, _)| other.keeps(key));
         let fingerprints = self.rows.fingerprints(&rows, self.salt);
         let (digest, salt) = (digest(&fingerprints), self.salt);
         let range = CompareRows { after, until: until.clone(), digest, salt, ..CompareRows::default() };
-        // Stores that keep different parts of a range never have the same digest.
-        if read > 0 && rows.len() == read && other.ask(range.clone()).await?.is_some_and(|reply| reply.is_equal) {
+        if O::KEEPS_ALL && !rows.is_empty() && other.ask(range.clone()).await?.is_some_and(|reply| reply.is_equal) {
             return Ok(until);
         }
-        let request = CompareRows { fingerprints, ..range };
+        let (request, mut fetches) = (CompareRows { fingerprints, ..range }, self.direction != Direction::Send);
         if self.direction != Direction::Fetch && !rows.is_empty() {
             if let Some(compared) = other.ask(request.clone()).await? {
                 let unknown: HashSet<_> = compared.unknown.into_iter().collect();
                 rows = (0..).zip(rows).filter(|(at, _)| unknown.contains(at)).map(|(_, row)| row).collect();
+                fetches &= !compared.has_no_others;
             }
+            // This takes a hash of the key, so it is checked only for the rows that differ.
+            rows.retain(|(key, _)| other.keeps(key));
             if !rows.is_empty() {
                 other.send(rows).await?;
             }
         }
-        if self.direction != Direction::Send {
+        if fetches {
             self.fetch(CompareRows { fetches: true, ..request }, other).await?;
         }
         Ok(until)
@@ -209,13 +206,19 @@ impl<'a> Comparison<'a> {
 
     /// Fetches the rows in a range that this store lacks, which may be many pages.
     async fn fetch<O: Other>(&self, mut request: CompareRows, other: &O) -> Result<(), O::Error> {
-        while let Some(fetched) = other.ask(request.clone()).await? {
+        loop {
+            let begun = Instant::now();
+            let Some(fetched) = other.ask(request.clone()).await? else { break };
             let resume_after = fetched.resume_after.clone();
             if !fetched.rows.is_empty() || !fetched.purges.is_empty() {
                 other.merge(fetched).await?;
             }
             if resume_after <= request.after {
                 break;
+            }
+            // A store that keeps all rows is of little use until it has them, so only the others rest here.
+            if !O::KEEPS_ALL {
+                self.rows.pace.rest(begun).await;
             }
             // The next rows may have arrived meanwhile, from another store or because this one has sent them.
             let own = self.rows.store.scan(&self.prefix, Some(&resume_after), PAGE, time::now()).await?;
@@ -227,40 +230,80 @@ impl<'a> Comparison<'a> {
 
 impl Rows {
     pub(crate) fn new(store: Arc<dyn Records>) -> Arc<Self> {
-        Arc::new(Self { store, purges: Slot::default(), resting: Mutex::default() })
+        Arc::new(Self { store, purges: Slot::default(), pace: Pace::default() })
     }
 
-    /// Answers a request for a range that begins with `prefix`. No row outside that prefix is read.
-    pub(crate) async fn answer(&self, prefix: &[u8], range: &CompareRows) -> Result<RowsCompared, StoreError> {
+    /// Passes all rows with a prefix to `visit`, at the node's pace.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn for_each(&self, prefix: &[u8], mut visit: impl FnMut(&Record)) -> Result<(), StoreError> {
+        let (mut after, mut begun) = (None, Instant::now());
+        while let Some(page) = self.store.next_page(prefix, &mut after, PAGE).await? {
+            page.iter().for_each(|(_, row)| visit(row));
+            if page.len() == PAGE {
+                self.pace.rest(begun).await;
+            }
+            begun = Instant::now();
+        }
+        Ok(())
+    }
+
+    /// Answers a request for a range that begins with `prefix`. No row outside that prefix is read. `keeps` says
+    /// whether the other store should have the row with a key.
+    pub(crate) async fn answer(
+        &self,
+        prefix: &[u8],
+        range: &CompareRows,
+        keeps: impl Fn(&[u8]) -> bool,
+    ) -> Result<RowsCompared, StoreError> {
         // All keys in the range share the beginning of its two ends, so a narrow range reads no rows beyond that.
         let common = range.after.iter().zip(&range.until).take_while(|(one, other)| one == other).count();
         let prefix = range.after.get(..common).filter(|common| common.starts_with(prefix)).unwrap_or(prefix);
-        let compared =
-            if range.fetches { self.answer_fetch(prefix, range).await } else { self.answer_page(prefix, range).await };
+        let compared = match range.fetches {
+            true => self.answer_fetch(prefix, range, keeps).await,
+            false => self.answer_page(prefix, range, keeps).await,
+        };
         Ok(RowsCompared { knows_purges: true, ..compared? })
     }
 
-    async fn answer_page(&self, prefix: &[u8], range: &CompareRows) -> Result<RowsCompared, StoreError> {
-        let (mut own, mut after) = (HashSet::with_capacity(PAGE), range.after.clone());
-        while own.len() < MAX_READ {
+    async fn answer_page(
+        &self,
+        prefix: &[u8],
+        range: &CompareRows,
+        keeps: impl Fn(&[u8]) -> bool,
+    ) -> Result<RowsCompared, StoreError> {
+        let mut unknown: HashMap<u64, u32> = range.fingerprints.iter().copied().zip(0..).collect();
+        let (mut after, mut read, mut sum, mut has_others) = (Some(range.after.clone()), 0, 0, false);
+        while let Some(from) = after.as_ref().filter(|_| read < MAX_READ) {
             // The stores are usually about equal, so that few rows are left after the first page.
-            let limit = if own.is_empty() { PAGE } else { PAGE / 8 };
-            let mut page = self.store.scan(prefix, Some(&after), limit, time::now()).await?;
-            let last = page.last().map(|(key, _)| key.clone()).filter(|last| *last < range.until);
-            page.retain(|(key, _)| *key <= range.until);
-            own.extend(self.fingerprints(&page, range.salt));
-            let Some(last) = last else { break };
-            after = last;
+            let limit = if read == 0 { PAGE } else { PAGE / 8 };
+            let mut page = self.store.scan(prefix, Some(from), limit, time::now()).await?;
+            after = page.last().map(|(key, _)| key.clone()).filter(|last| *last < range.until);
+            page.truncate(page.partition_point(|(key, _)| *key <= range.until));
+            for ((key, _), print) in page.iter().zip(self.fingerprints(&page, range.salt)) {
+                sum = print.wrapping_add(sum);
+                if unknown.remove(&print).is_none() {
+                    has_others = has_others || keeps(key);
+                }
+            }
+            read += page.len();
         }
-        let unknown = (0..).zip(&range.fingerprints).filter(|(_, print)| !own.contains(print)).map(|(at, _)| at);
-        Ok(RowsCompared { is_equal: digest(&own) == range.digest, unknown: unknown.collect(), ..Default::default() })
+        let (is_equal, has_no_others) = (sum == range.digest, after.is_none() && !has_others);
+        Ok(RowsCompared { is_equal, has_no_others, unknown: unknown.into_values().collect(), ..Default::default() })
     }
 
     /// Returns up to a page of the rows in a range that the other side lacks.
-    async fn answer_fetch(&self, prefix: &[u8], range: &CompareRows) -> Result<RowsCompared, StoreError> {
+    async fn answer_fetch(
+        &self,
+        prefix: &[u8],
+        range: &CompareRows,
+        keeps: impl Fn(&[u8]) -> bool,
+    ) -> Result<RowsCompared, StoreError> {
         let known: HashSet<_> = range.fingerprints.iter().collect();
         let mut reply = RowsCompared::default();
-        for row in self.store.scan(prefix, Some(&range.after), PAGE, time::now()).await? {
+        let page = self.store.scan(prefix, Some(&range.after), PAGE, time::now()).await?;
+        for (print, row) in self.fingerprints(&page, range.salt).into_iter().zip(page) {
             if row.0 > range.until {
                 reply.resume_after.clear();
             }
@@ -268,31 +311,32 @@ impl Rows {
                 break;
             }
             reply.resume_after = row.0.clone();
-            match self.purge_handler(&row.0) {
-                _ if known.contains(&self.fingerprint(&row, range.salt)) => {}
-                Some(purges) => reply.purges.extend(purges.export(&row.1.value).await?),
-                None => reply.rows.push(proto::Row { row: decode(row) }),
+            if !known.contains(&print) && keeps(&row.0) {
+                match self.purge_handler(&row.0) {
+                    Some(purges) => reply.purges.extend(purges.export(&row.1.value).await?),
+                    None => reply.rows.push(proto::Row { row: decode(row) }),
+                }
             }
         }
         Ok(reply)
     }
 
+    /// Hashes the key and the value of each row. Stores exchange these hashes, so the formula must never change. Nodes
+    /// use a random `salt` as the key of a hash that is several times as fast as the SHA-256 which clusters use.
     fn fingerprints(&self, rows: &[(Bytes, Record)], salt: u64) -> Vec<u64> {
-        rows.iter().map(|row| self.fingerprint(row, salt)).collect()
-    }
-
-    /// Hashes a row's key and value. Stores exchange this hash, so the formula must never change. Nodes use a random
-    /// `salt` as the key of a hash that is several times as fast as the SHA-256 which clusters use.
-    fn fingerprint(&self, (key, record): &(Bytes, Record), salt: u64) -> u64 {
-        let purges = self.purge_handler(key).map(|purges| purges.identify(&record.value).to_be_bytes());
-        let value = purges.as_ref().map_or(&record.value[..], |purges| purges);
-        if salt == 0 {
-            return KeyHash::of(&[key, value]).0;
-        }
-        let mut hasher = SipHasher13::new_with_keys(salt, key.len() as u64);
-        hasher.write(key);
-        hasher.write(value);
-        hasher.finish()
+        let purges = rows.first().and_then(|(key, _)| self.purge_handler(key));
+        let fingerprint = |(key, record): &(Bytes, Record)| {
+            let purges = purges.as_ref().map(|purges| purges.identify(&record.value).to_be_bytes());
+            let value = purges.as_ref().map_or(&record.value[..], |purges| purges);
+            if salt == 0 {
+                return KeyHash::of(&[key, value]).0;
+            }
+            let mut hasher = SipHasher13::new_with_keys(salt, key.len() as u64);
+            hasher.write(key);
+            hasher.write(value);
+            hasher.finish()
+        };
+        rows.iter().map(fingerprint).collect()
     }
 
     /// The handler of the record with this key, if it is the record of a purge.
@@ -318,8 +362,8 @@ pub async fn ask_node(
 }
 
 /// Combines the fingerprints of a page into one value that does not depend on their order.
-fn digest<'a>(fingerprints: impl IntoIterator<Item = &'a u64>) -> u64 {
-    fingerprints.into_iter().copied().fold(0, u64::wrapping_add)
+fn digest(fingerprints: &[u64]) -> u64 {
+    fingerprints.iter().copied().fold(0, u64::wrapping_add)
 }
 
 /// Decodes a stored key binding or replicated record for the wire.

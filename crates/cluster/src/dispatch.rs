@@ -34,7 +34,10 @@ impl Cluster {
         if page.after == RecordKind::Binding.prefix() {
             self.claims.add_follower(&from);
         }
-        self.rows.answer(prefix.as_bytes(), &page).await.map(reply::Body::RowsCompared)
+        // Only a node with a store of its own fetches records.
+        let (store, is_record) = ((&from.node).into(), prefix == RecordKind::Replicated.prefix());
+        let keeps = |key: &[u8]| !is_record || self.records.is_kept_by(key, &store);
+        self.rows.answer(prefix.as_bytes(), &page, keeps).await.map(reply::Body::RowsCompared)
     }
 
     /// Handles a request in a task of its own, so that it does not delay the stream it came from, and sends the reply.

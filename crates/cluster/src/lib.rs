@@ -35,6 +35,7 @@ pub mod links;
 pub mod membership;
 pub mod negative_cache;
 pub mod node_info;
+pub mod pace;
 pub mod partition;
 pub mod pauses;
 pub mod presence;
@@ -114,7 +115,7 @@ pub struct Cluster {
     pub federation: Arc<FederationApi>,
     /// Copies key bindings and records to federated clusters.
     pub copies: Arc<Copies>,
-    /// This node's store, as comparisons read it.
+    /// This node's store, as comparisons and other background work read it.
     pub rows: Arc<Rows>,
     /// Permits for requests of other nodes.
     permits: Arc<Semaphore>,

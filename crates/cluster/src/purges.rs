@@ -57,7 +57,7 @@ impl<'a> Subject<'a> {
 #[async_trait]
 pub trait PurgeHandler: Send + Sync {
     /// Identifies the purges in a record's value. Unlike their times, this number is the same in every store.
-    fn identify(&self, value: &Bytes) -> u64;
+    fn identify(&self, value: &[u8]) -> u64;
 
     /// Returns the purges in a record's value that another store should apply, with times by this node's clock.
     async fn export(&self, value: &Bytes) -> Result<Vec<MailPurge>, StoreError>;

@@ -27,7 +27,7 @@ use waystation_cluster::proto::MailEntry;
 use waystation_cluster::remote::Remote;
 use waystation_config::Config;
 use waystation_crypto::noise::Responder;
-use waystation_domain::ids::{NodeId, StoreId};
+use waystation_domain::ids::{Generation, NodeId, StoreId};
 use waystation_domain::mailbox::{MailboxKey, SenderKey, Usage};
 use waystation_observe::metrics::Metrics;
 use waystation_runtime::budget::Budget;
@@ -98,13 +98,21 @@ impl MailboxService {
     }
 
     /// Starts the background tasks, which run until the node stops, and subscribes to changes of who owns a name.
-    /// Web Push waits for the end of `joining` before it creates a key.
-    pub fn start(&self, joining: JoinPhase) -> BoxFuture<'_, ()> {
+    /// Web Push waits for the end of `joining` before it creates a key. `previous_run` is the run that has last had
+    /// this node's disk, if that is known.
+    pub fn start(&self, joining: JoinPhase, previous_run: Option<Generation>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let Inner { context, parts, access, connections, push, offload, server, .. } = &*self.inner;
             // The clock may not be set yet: the first sweep compares it.
             parts.store.blobs.set_clock_check(None);
             parts.store.count().await;
+            if let Some(run) = previous_run {
+                parts
+                    .store
+                    .resume_belongings(run)
+                    .await
+                    .unwrap_or_else(|error| context.store_failed(BELONGINGS, &error));
+            }
             server.start();
             let store = parts.store.clone();
             context.run(LISTING, async move { store.keep_listed().await });

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::ledger::{Origin, Statement};
-use waystation_domain::ids::{NodeId, NodeRun};
+use waystation_domain::ids::{Generation, NodeId, NodeRun};
 use waystation_platform::file;
 use waystation_store::backup::FirstStart;
 use waystation_store::{Opening, RocksStore};
@@ -35,11 +35,15 @@ pub struct Stamped {
     pub(super) statement: Statement,
     /// The node id and the run that last used the store, if the node has been renamed since.
     pub(super) former_name: Option<(NodeId, u64)>,
+    /// The run that last used the store, unless a release that leaves no stamp has used it since.
+    pub last_run: Option<Generation>,
 }
 
 /// Stamps the store for this run. Returns `None` if that fails: the cluster then cannot tell which store the node has.
 pub async fn renew(disk: Option<Arc<RocksStore>>, me: &NodeRun, first_start: FirstStart) -> Option<Stamped> {
-    let Some(disk) = disk else { return Some(Stamped { statement: Statement::IN_MEMORY, former_name: None }) };
+    let Some(disk) = disk else {
+        return Some(Stamped { statement: Statement::IN_MEMORY, former_name: None, last_run: None });
+    };
     let me = me.clone();
     let renewed = tokio::task::spawn_blocking(move || renew_file(&disk, &me, first_start)).await.ok()?;
     renewed.inspect_err(|error| tracing::warn!(%error, "cannot write {FILE} in the store: check the disk")).ok()
@@ -60,5 +64,6 @@ fn renew_file(disk: &RocksStore, me: &NodeRun, first_start: FirstStart) -> io::R
     Ok(Stamped {
         statement: Statement { store, origin, previous_run, is_evacuated: false },
         former_name: former.and_then(|former| Some((former.node.parse().ok()?, former.run))),
+        last_run: (previous_run > 0 && disk.opening() == Opening::Continued).then_some(Generation(previous_run)),
     })
 }

@@ -63,7 +63,7 @@ impl Other for Pair {
         if self.requests.fetch_add(1, Ordering::Relaxed) == self.failing {
             return Err(AskError::TimedOut.into());
         }
-        Ok(Some(self.other.answer(&KIND.prefix(), &request).await?))
+        Ok(Some(self.other.answer(&KIND.prefix(), &request, |_| true).await?))
     }
 
     async fn send(&self, rows: Vec<(Bytes, Record)>) -> Result<(), CompareError> {

@@ -105,7 +105,7 @@ impl Copies {
             let equal = RowsCompared { is_equal: true, knows_purges: true, ..RowsCompared::default() };
             return Ok(reply::Body::RowsCompared(equal));
         };
-        let compared = self.rows.answer(&prefix, &page).await?;
+        let compared = self.rows.answer(&prefix, &page, |_| true).await?;
         let reserves = compared.unknown.len() > BATCH_ROWS && prefix != PURGES;
         let is_admitted = page.fetches
             || compared.is_equal

@@ -27,7 +27,7 @@ use waystation_domain::digest;
 use waystation_domain::ids::NodeRun;
 use waystation_domain::mailbox::MailboxKey;
 use waystation_observe::log_limiter;
-use waystation_store::{MAX_PAGE_RECORDS, StoreError};
+use waystation_store::StoreError;
 
 /// The gossip key by which a node announces that it sends pushes.
 pub const PUSHES: &str = "web_push";
@@ -221,10 +221,7 @@ impl ReplicatedRecords {
 
     async fn read_list(&self) -> Result<(), StoreError> {
         for kind in [SharedKind::RefusedSenders, SharedKind::Subscription] {
-            let mut after = None;
-            while let Some(page) = self.records.next_page(&kind.prefix(), &mut after, MAX_PAGE_RECORDS).await? {
-                page.iter().filter_map(|(_, row)| decode(row)).for_each(|record| self.filter.note(&record));
-            }
+            self.rows.for_each(&kind.prefix(), |row| decode(row).iter().for_each(|it| self.filter.note(it))).await?;
             self.filter.state.lock().has_own_refusals = true;
         }
         self.filter.state.lock().heard.insert(self.me.clone());

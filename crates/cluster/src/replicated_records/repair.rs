@@ -2,7 +2,8 @@
 //!
 //! Records are divided among the *keepers*: the nodes that own keys, and one that has been away for less than a minute.
 //! A restart or a pause therefore moves nothing. After each new link, and when a store may have become the owner of
-//! further records, a [comparison](crate::comparison) finds what that store lacks.
+//! further records, a [comparison](crate::comparison) finds what that store lacks. After a new link, one of the two
+//! nodes does that for both, which halves the reading.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -72,11 +73,22 @@ struct Keeper<'a> {
 }
 
 impl ReplicatedRecords {
-    /// Schedules a comparison with a node whose link is new, because it may have missed records.
+    /// Schedules a comparison with a node whose link is new, because either may have missed records.
     pub(crate) fn link_up(&self, node: &NodeRun) {
-        if let Some(node) = self.view.borrow().members.get(&node.node) {
+        let view = self.view.borrow();
+        let is_left_to = |node: &Member| view.mine().is_some_and(|mine| repairs_both(node, mine));
+        if let Some(node) = view.members.get(&node.node).filter(|node| !is_left_to(node)) {
             self.repairs.stores.request(node.store.clone());
         }
+    }
+
+    /// Whether a store should have the record with this key.
+    pub(crate) fn is_kept_by(&self, key: &[u8], store: &StoreId) -> bool {
+        let name = str::from_utf8(key).ok().and_then(|key| key.strip_prefix(PREFIX)?.split_once('/'));
+        let keepers = self.repairs.keepers.load();
+        name.is_some_and(|(kind, id)| {
+            Rules::of(kind).home == Home::AllNodes || owners(&keepers, kind, id).any(|owner| owner == store)
+        })
     }
 
     /// Repairs the other stores until `views` closes.
@@ -147,7 +159,10 @@ impl ReplicatedRecords {
             sleep(DELAY).await;
         }
         self.repairs.stores.cancel(&store);
-        let mut comparison = Comparison::with_node(&self.rows, PREFIX.into(), Direction::Send);
+        let view = self.view.borrow().clone();
+        let fetches = view.mine().zip(view.node_of(&store)).is_some_and(|(mine, node)| repairs_both(mine, node));
+        let direction = if fetches { Direction::Both } else { Direction::Send };
+        let mut comparison = Comparison::with_node(&self.rows, PREFIX.into(), direction);
         let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
         loop {
             // The semaphore is never closed.
@@ -249,6 +264,7 @@ impl ReplicatedRecords {
 #[async_trait]
 impl Other for Keeper<'_> {
     type Error = CompareError;
+    const KEEPS_ALL: bool = false;
 
     async fn ask(&self, request: CompareRows) -> Result<Option<RowsCompared>, CompareError> {
         if !self.node.info.has(Capability::ComparesRows) {
@@ -258,11 +274,7 @@ impl Other for Keeper<'_> {
     }
 
     fn keeps(&self, key: &[u8]) -> bool {
-        let name = str::from_utf8(key).ok().and_then(|key| key.strip_prefix(PREFIX)?.split_once('/'));
-        let keepers = self.records.repairs.keepers.load();
-        name.is_some_and(|(kind, id)| {
-            Rules::of(kind).home == Home::AllNodes || owners(&keepers, kind, id).any(|store| *store == self.node.store)
-        })
+        self.records.is_kept_by(key, &self.node.store)
     }
 
     async fn send(&self, rows: Vec<(Bytes, Record)>) -> Result<(), CompareError> {
@@ -274,6 +286,20 @@ impl Other for Keeper<'_> {
         };
         Ok(try_join_all(kept.iter().map(|record| self.records.merge(record))).await.map(drop)?)
     }
+
+    async fn merge(&self, fetched: RowsCompared) -> Result<(), CompareError> {
+        let records: Vec<_> = fetched.rows.into_iter().filter_map(|row| record_in(row.row?)).collect();
+        let results = join_all(records.iter().map(|record| self.records.receive(record))).await;
+        let failure = results.into_iter().filter_map(Result::err).find(|error| *error != StoreError::DiskFull);
+        failure.map_or(Ok(()), |error| Err(error.into()))
+    }
+}
+
+/// Whether the comparisons of `one` node with the `other` repair both stores. That is left to the later run, because a
+/// node compares after its start anyway.
+fn repairs_both(one: &Member, other: &Member) -> bool {
+    let can = |node: &Member| node.info.has(Capability::ComparesRows) && node.info.shared_store.is_none();
+    can(one) && can(other) && (one.run.generation, one.hash) > (other.run.generation, other.hash)
 }
 
 fn keepers_in(view: &View) -> Keepers {

@@ -46,8 +46,10 @@ impl Attachments {
             let interval = this.context.config.cleanup_interval.min(MAX_INTERVAL);
             tokio::time::sleep(interval.min(FIRST_SWEEP)).await;
             for round in (0..THOROUGH).cycle() {
-                if let Err(error) = this.sweep(round == 0).await {
-                    this.context.loop_failed(TASK, "attachments", &error);
+                let begun = time::now();
+                match this.sweep(round == 0).await {
+                    Ok(()) => this.store.extend_mark(begun).await,
+                    Err(error) => this.context.loop_failed(TASK, "attachments", &error),
                 }
                 tokio::time::sleep(interval).await;
             }

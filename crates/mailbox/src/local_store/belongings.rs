@@ -1,17 +1,26 @@
 //! Lists attachments among the [belongings] of their uploaders, and adds the entries that older releases did not write.
+//!
+//! That takes a reading of the whole store, for which erasures have to wait. A store on disk therefore keeps a *mark*
+//! with the last run that knew all entries to be there, and the run that follows it directly can skip the reading.
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
 
 use super::LocalStore;
 use waystation_cluster::belongings::{self, Entry, MARGIN};
 use waystation_cluster::capabilities::Capability;
 use waystation_cluster::view::View;
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::Generation;
 use waystation_domain::mailbox::MailboxKey;
 use waystation_domain::mailbox::attachment::OwnerHash;
 use waystation_platform::backoff::Backoff;
 use waystation_platform::time;
-use waystation_store::StoreError;
+use waystation_store::{MAX_PAGE_RECORDS, Record, RecordKind, StoreError};
 
 /// Name of the task that adds the missing entries.
 pub const BELONGINGS: &str = "belongings";
@@ -21,6 +30,17 @@ const PREFIX: &[u8] = b"attachment/";
 
 /// Retry delays, from first to longest, while the store fails.
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+
+/// Tracks whether all belongings are listed.
+#[derive(Default)]
+pub struct Belongings {
+    /// Counts the occasions on which belongings may have been stored without their entries.
+    unlisted: AtomicU64,
+    /// How many of those the last reading of the store has covered; `None` before the first.
+    listed: Mutex<Option<u64>>,
+    /// Whether somebody has waited for the entries. Readings do not rest from then on.
+    is_awaited: AtomicBool,
+}
 
 impl LocalStore {
     /// Lists those of these mailboxes that are attachments. An entry lasts for a day, and each sweep of attachments
@@ -38,23 +58,73 @@ impl LocalStore {
         Ok(listed.iter().filter_map(|item| item[PREFIX.len()..].try_into().ok().map(MailboxKey)).collect())
     }
 
-    /// Returns once all belongings in the store are listed. That takes a reading of the whole store after a start, and
-    /// each time while a node of an older release writes to the same database.
-    pub async fn complete_belongings(&self) -> Result<(), StoreError> {
-        let has_older = has_older_sibling(&self.context.cluster.nodes());
-        let wanted = self.unlisted.fetch_add(has_older.into(), Ordering::Relaxed) + u64::from(has_older);
-        let mut listed = self.listed.lock().await;
-        if listed.is_none_or(|listed| listed < wanted) {
-            let (covered, mut from) = (self.unlisted.load(Ordering::Relaxed), None);
-            belongings::renew_records(&*self.records).await?;
-            loop {
-                let (attachments, next) = self.attachments(from).await?;
-                self.list_attachments(&attachments).await?;
-                let Some(next) = next else { break };
-                from = Some(next);
-            }
-            *listed = Some(covered);
+    /// Takes the mark over from the run that has last had this store, if that run has left one.
+    pub async fn resume_belongings(&self, previous_run: Generation) -> Result<(), StoreError> {
+        let mark = self.records.get(&mark_key(), time::now()).await?;
+        if let Some(expires) = mark.filter(|mark| *mark.value == previous_run.0.to_be_bytes()).and_then(|it| it.expires)
+        {
+            *self.belongings.listed.lock().await = Some(0);
+            self.write_mark(expires).await;
         }
+        Ok(())
+    }
+
+    /// Extends the mark after a sweep that has `begun` at this time, and has renewed the entries of all attachments.
+    pub async fn extend_mark(&self, begun: Millis) {
+        if self.belongings.listed.lock().await.is_some() {
+            self.write_mark(begun.plus(MARGIN)).await;
+        }
+    }
+
+    async fn write_mark(&self, expires: Millis) {
+        let cluster = &self.context.cluster;
+        if !cluster.is_store_shared() {
+            let mark = Record::until(cluster.me.generation.0.to_be_bytes().to_vec(), expires);
+            // Without the mark, the next run reads the store.
+            drop(self.records.put(mark_key(), mark, time::now()).await);
+        }
+    }
+
+    /// Returns once all belongings in the store are listed. While a node of an older release writes to the same
+    /// database, that takes a reading of the whole store each time.
+    pub async fn complete_belongings(&self) -> Result<(), StoreError> {
+        self.belongings.is_awaited.store(true, Ordering::Relaxed);
+        self.list_belongings().await
+    }
+
+    async fn list_belongings(&self) -> Result<(), StoreError> {
+        let Belongings { unlisted, listed, is_awaited } = &self.belongings;
+        let has_older = has_older_sibling(&self.context.cluster.nodes());
+        let wanted = unlisted.fetch_add(has_older.into(), Ordering::Relaxed) + u64::from(has_older);
+        let mut listed = listed.lock().await;
+        if listed.is_some_and(|listed| listed >= wanted) {
+            return Ok(());
+        }
+        let (covered, begun) = (unlisted.load(Ordering::Relaxed), time::now());
+        let rest = |step: Instant, goes_on: bool| async move {
+            if goes_on && !is_awaited.load(Ordering::Relaxed) {
+                self.context.cluster.rows.pace.rest(step).await;
+            }
+            Instant::now()
+        };
+        let mut step = Instant::now();
+        for prefix in belongings::prefixes() {
+            let mut after = None;
+            while let Some(page) = self.records.next_page(&prefix, &mut after, MAX_PAGE_RECORDS).await? {
+                let entries = page.iter().filter_map(|(key, record)| Entry::of(key, record)).collect();
+                belongings::renew(&*self.records, entries).await?;
+                step = rest(step, page.len() == MAX_PAGE_RECORDS).await;
+            }
+        }
+        let mut from = None;
+        loop {
+            let (attachments, next) = self.attachments(from).await?;
+            self.list_attachments(&attachments).await?;
+            let Some(next) = next else { break };
+            (from, step) = (Some(next), rest(step, true).await);
+        }
+        *listed = Some(covered);
+        self.write_mark(begun.plus(MARGIN)).await;
         Ok(())
     }
 
@@ -64,7 +134,7 @@ impl LocalStore {
         let mut views = self.context.cluster.view.clone();
         loop {
             let mut backoff = Backoff::new(RETRY.0, RETRY.1);
-            while let Err(error) = self.complete_belongings().await {
+            while let Err(error) = self.list_belongings().await {
                 self.context.loop_failed(BELONGINGS, "belongings", &error);
                 backoff.wait().await;
             }
@@ -72,12 +142,49 @@ impl LocalStore {
                 if views.wait_for(|view| has_older_sibling(view) == has_older).await.is_err() {
                     return std::future::pending().await;
                 }
-                self.unlisted.fetch_add(1, Ordering::Relaxed);
+                self.belongings.unlisted.fetch_add(1, Ordering::Relaxed);
             }
         }
     }
 }
 
+fn mark_key() -> Bytes {
+    format!("{}belongings", RecordKind::Lease.prefix()).into()
+}
+
 fn has_older_sibling(view: &View) -> bool {
     view.siblings().any(|node| !node.info.has(Capability::ComparesRows))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::context::tests::context;
+    use waystation_cluster::purges::Subject;
+    use waystation_store::{Mailboxes, MemoryMailboxes, MemoryRecords, Records};
+
+    #[tokio::test]
+    async fn the_store_is_read_again_only_if_another_run_has_had_it_or_the_mark_has_expired() {
+        for (is_last_run, has_expired) in [(true, false), (false, false), (true, true)] {
+            let records: Arc<dyn Records> = Arc::new(MemoryRecords::new(1 << 20));
+            let blobs: Arc<dyn Mailboxes> = Arc::new(MemoryMailboxes::new());
+            let [first, second] =
+                [(); 2].map(|()| LocalStore::new(&Arc::new(context(records.clone())), &blobs, &records));
+            first.complete_belongings().await.unwrap();
+            if has_expired {
+                first.extend_mark(Millis(0)).await;
+            }
+            // This is how an older release records an erasure: without its entry.
+            let erasure = Subject::Devices(&hex::encode([1; 32])).key();
+            records.put(erasure, Record::lasting("x"), time::now()).await.unwrap();
+
+            let run = first.context.cluster.me.generation;
+            second.resume_belongings(if is_last_run { run } else { Generation(run.0 + 1) }).await.unwrap();
+            second.complete_belongings().await.unwrap();
+            let entries = belongings::list(&*records, OwnerHash::of(&[1; 32]), b"").await.unwrap();
+            assert_eq!(entries.is_empty(), is_last_run && !has_expired, "{is_last_run} {has_expired}");
+        }
+    }
 }

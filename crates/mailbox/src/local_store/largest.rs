@@ -8,12 +8,14 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::PAUSE_FACTOR;
 use crate::context::Context;
 use waystation_domain::clock::Millis;
 use waystation_domain::mailbox::{MailboxKey, Usage};
 use waystation_platform::time;
 use waystation_store::{Mailboxes, StoreError, UsageCursor};
+
+/// After each step, a scan sleeps for this many times as long as the step took, to leave the disk to other work.
+const PAUSE_FACTOR: u32 = 4;
 
 /// Maximum number of mailboxes in the result.
 pub const MAX_LARGEST: usize = 1000;

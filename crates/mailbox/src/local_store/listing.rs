@@ -72,13 +72,9 @@ impl LocalStore {
         }
         self.listing.is_on.store(true, Ordering::SeqCst);
         let mut backoff = Backoff::new(RETRY.0, RETRY.1);
-        let mut is_loaded = false;
         loop {
-            let pause = match self.list_all(is_loaded).await {
-                Ok(()) => {
-                    is_loaded = true;
-                    self.context.config.cleanup_interval.max(MIN_INTERVAL)
-                }
+            let pause = match self.list_all().await {
+                Ok(()) => self.context.config.cleanup_interval.max(MIN_INTERVAL),
                 Err(error) => {
                     self.context.loop_failed(LISTING, "index", &error);
                     backoff.next(rand::random())
@@ -88,9 +84,8 @@ impl LocalStore {
         }
     }
 
-    /// Blobs are read before tombstones, so a mailbox whose last blob is deleted meanwhile is found at least once. The
-    /// first reading does not pause, because all nodes ask this one until it has ended.
-    async fn list_all(&self, may_pause: bool) -> Result<(), StoreError> {
+    /// Blobs are read before tombstones, so a mailbox whose last blob is deleted meanwhile is found at least once.
+    async fn list_all(&self) -> Result<(), StoreError> {
         let index = &self.context.cluster.index;
         let begun = index.stamp();
         for topic in [Topic::Blobs, Topic::Tombstones] {
@@ -109,9 +104,7 @@ impl LocalStore {
                 if from.is_none() {
                     break;
                 }
-                if may_pause {
-                    tokio::time::sleep(step.elapsed() * super::PAUSE_FACTOR).await;
-                }
+                self.context.cluster.rows.pace.rest(step).await;
             }
         }
         index.remove_all(Topic::Blobs, begun).await;

@@ -14,7 +14,6 @@ mod sweep;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -32,6 +31,7 @@ use waystation_store::{
 };
 
 pub use belongings::BELONGINGS;
+use belongings::Belongings;
 pub use largest::{LargestMailboxes, LargestScan, MAX_LARGEST};
 pub use lease::{Lease, LeaseGuard};
 pub use listing::LISTING;
@@ -41,9 +41,6 @@ pub use moves::{MAX_MOVES, Moves};
 pub use other_stores::store_in;
 use out_of_order::OutOfOrderBlobs;
 pub use sweep::{FIRST_SWEEP, SWEEP};
-
-/// After each step, a scan sleeps for this many times as long as the step took, to leave the disk to other work.
-const PAUSE_FACTOR: u32 = 4;
 
 /// The blobs and device records that this node stores.
 pub struct LocalStore {
@@ -58,10 +55,7 @@ pub struct LocalStore {
     /// The sweep holds the write lock while it has fallen behind, which makes new blobs wait.
     sweep_priority: tokio::sync::RwLock<()>,
     context: Arc<Context>,
-    /// Counts the occasions on which belongings may have been stored without their entries.
-    unlisted: AtomicU64,
-    /// How many of those the last reading of the store has covered; `None` before the first.
-    listed: tokio::sync::Mutex<Option<u64>>,
+    belongings: Belongings,
     out_of_order: OutOfOrderBlobs,
     sweep_lease: Arc<Lease>,
     listing: Listing,
@@ -94,8 +88,7 @@ impl LocalStore {
             sweep_priority: tokio::sync::RwLock::default(),
             context,
             records,
-            unlisted: AtomicU64::default(),
-            listed: tokio::sync::Mutex::default(),
+            belongings: Belongings::default(),
             out_of_order,
             sweep_lease,
             listing,

@@ -21,7 +21,7 @@ use waystation_cluster::proto::MailPurge;
 use waystation_cluster::purges::{PURGES, Subject};
 use waystation_domain::clock::Millis;
 use waystation_platform::time;
-use waystation_store::{Applied, MAX_PAGE_RECORDS, Record, Records, StoreError};
+use waystation_store::{Applied, Record, Records, StoreError};
 
 /// A store takes this many records however small or full it is: some 40 MiB.
 pub const MIN_KEPT: usize = 1 << 17;
@@ -36,6 +36,15 @@ const QUOTA_PER_RECORD: u64 = 1 << 10;
 struct Earlier {
     #[prost(message, repeated, tag = "15")]
     purges: Vec<MailPurge>,
+}
+
+/// The epochs in a record, which are several times as quick to decode as its purges.
+#[derive(Clone, PartialEq, Message)]
+struct Epochs {
+    #[prost(uint64, tag = "4")]
+    latest: u64,
+    #[prost(message, repeated, tag = "15")]
+    earlier: Vec<Self>,
 }
 
 pub struct PurgeRecords {
@@ -93,10 +102,8 @@ impl PurgeRecords {
 
     /// Recounts the records. This is needed regularly, because records expire without updating the count.
     pub async fn count(&self) -> Result<(), StoreError> {
-        let (mut count, mut after) = (0, None);
-        while let Some(page) = self.records.next_page(PURGES, &mut after, MAX_PAGE_RECORDS).await? {
-            count += page.len();
-        }
+        let mut count = 0;
+        self.context.cluster.rows.for_each(PURGES, |_| count += 1).await?;
         self.kept.store(count, Ordering::Relaxed);
         Ok(())
     }
@@ -126,6 +133,12 @@ pub fn decode(value: &Bytes) -> Vec<MailPurge> {
         MailPurge { until_ms, clock_origin_ms: 0, ..purge }
     };
     purges.filter(|purge| Subject::of(purge).is_some()).map(correct).collect()
+}
+
+/// Adds up the epochs of the purges in a record's value.
+pub fn sum_of_epochs(value: &[u8]) -> u64 {
+    let Epochs { latest, earlier } = Epochs::decode(value).unwrap_or_default();
+    earlier.iter().fold(latest, |sum, purge| sum.wrapping_add(purge.latest))
 }
 
 /// Whether the recorded purge `known` makes `other` redundant, because it is the same purge or a later one. Only an

@@ -213,8 +213,8 @@ impl Other for Exchange<'_> {
 
 #[async_trait]
 impl PurgeHandler for Purges {
-    fn identify(&self, value: &Bytes) -> u64 {
-        records::decode(value).iter().fold(0, |sum, purge| sum.wrapping_add(purge.epoch))
+    fn identify(&self, value: &[u8]) -> u64 {
+        records::sum_of_epochs(value)
     }
 
     async fn export(&self, value: &Bytes) -> Result<Vec<MailPurge>, StoreError> {

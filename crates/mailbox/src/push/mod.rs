@@ -258,3 +258,31 @@ impl WebPush {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::context::tests::context;
+    use waystation_domain::clock::Millis;
+    use waystation_store::{Mailboxes, MemoryMailboxes, MemoryRecords, Records};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_sender_whose_pushes_do_not_leave_is_refused_and_others_are_not() {
+        let records: Arc<dyn Records> = Arc::new(MemoryRecords::new(1 << 20));
+        let blobs: Arc<dyn Mailboxes> = Arc::new(MemoryMailboxes::new());
+        let parts = Parts::new(context(records.clone()), &blobs, &records);
+        let config = Config::from_pairs([("RELAY_WEB_PUSH_CONTACT", "operator@relay.example")]).unwrap();
+        let (push, sender) = (WebPush::new(&config, &parts).unwrap(), SenderKey([1; 16]));
+        let mut mailboxes = (0..100_000).map(|number: u32| MailboxKey::blobs(&number.to_string()));
+        let refused = mailboxes.find(|mailbox| {
+            parts.context.cluster.records.confirm_subscriber(*mailbox);
+            let has_room = push.has_room(*mailbox, sender);
+            if has_room {
+                push.blob_stored(*mailbox, sender, BlobId::first_after(Millis(1)).unwrap(), None);
+            }
+            !has_room
+        });
+        assert_eq!(push.wait_for_room(refused.unwrap(), sender).await, Err(BlobRefusal::PushBacklog));
+        assert_eq!(push.wait_for_room(refused.unwrap(), SenderKey([2; 16])).await, Ok(()));
+    }
+}

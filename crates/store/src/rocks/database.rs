@@ -78,6 +78,34 @@ impl Database {
         flushed.map_err(|error| StoreError::Write { detail: error.to_string() })
     }
 
+    /// Like [`Scan::scan_with_seeks`]. The blocks that it reads from disk are kept only if it `fills_cache`.
+    pub(super) fn iterate(
+        &self,
+        family: Family,
+        from: &[u8],
+        upper_bound: Option<&[u8]>,
+        fills_cache: bool,
+        visit: &mut SeekingVisit<'_>,
+    ) -> Result<(), StoreError> {
+        let mut options = ReadOptions::default();
+        options.fill_cache(fills_cache);
+        if let Some(upper_bound) = upper_bound {
+            options.set_iterate_upper_bound(upper_bound);
+        }
+        // An iterator reads from a snapshot of its own, which a seek keeps.
+        let mut entries = self.rocks.raw_iterator_cf_opt(self.handle(family)?, options);
+        entries.seek(from);
+        while let Some((key, value)) = entries.item() {
+            match visit(key, value)? {
+                Next::Entry => entries.next(),
+                Next::Seek(key) => entries.seek(key),
+                Next::End => return Ok(()),
+            }
+        }
+        // Without this check, a failed read would look like the end.
+        entries.status().map_err(|error| self.read_error(&error))
+    }
+
     /// Returns the text of a RocksDB error, and saves it in `damage` if it is the first that reports corruption.
     fn describe(&self, error: &rocksdb::Error) -> String {
         let detail = error.to_string();
@@ -111,21 +139,6 @@ impl Scan for Database {
         upper_bound: Option<&[u8]>,
         visit: &mut SeekingVisit<'_>,
     ) -> Result<(), StoreError> {
-        let mut options = ReadOptions::default();
-        if let Some(upper_bound) = upper_bound {
-            options.set_iterate_upper_bound(upper_bound);
-        }
-        // An iterator reads from a snapshot of its own, which a seek keeps.
-        let mut entries = self.rocks.raw_iterator_cf_opt(self.handle(family)?, options);
-        entries.seek(from);
-        while let Some((key, value)) = entries.item() {
-            match visit(key, value)? {
-                Next::Entry => entries.next(),
-                Next::Seek(key) => entries.seek(key),
-                Next::End => return Ok(()),
-            }
-        }
-        // Without this check, a failed read would look like the end.
-        entries.status().map_err(|error| self.read_error(&error))
+        self.iterate(family, from, upper_bound, true, visit)
     }
 }

@@ -1,13 +1,14 @@
 //! Implements [`Records`] on RocksDB: records are in one family, their expiry index in another; both change together.
 
 use async_trait::async_trait;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use super::RocksStore;
 use super::codec::{decode_expiry, decode_record, encode_expiry, encode_record};
+use super::database::Database;
 use crate::backend::{Outcome, Size};
 use crate::records::{self, Page, scan_start};
-use crate::stage::{Family, Lookup, Scan, Stage, prefix_end};
+use crate::stage::{Family, Lookup, Next, Scan, Stage, prefix_end};
 use crate::{Applied, Record, Records, StoreError, Write};
 use waystation_domain::clock::Millis;
 
@@ -16,6 +17,9 @@ const SWEEP_STEP: usize = 256;
 
 /// The disk space of a record besides its value: its key, its index entry, and their copies in the log.
 const OVERHEAD_BYTES: usize = 512;
+
+/// The records of a scan share buffers of up to this size, because allocating each would cost more than reading it.
+const BUFFER_BYTES: usize = 8 << 10;
 
 #[async_trait]
 impl Records for RocksStore {
@@ -71,23 +75,33 @@ impl Records for RocksStore {
 
 /// Returns one page of live records.
 fn scan(
-    database: &dyn Scan,
+    database: &Database,
     prefix: &[u8],
     after: Option<&[u8]>,
     limit: usize,
     now: Millis,
 ) -> Result<Vec<(Bytes, Record)>, StoreError> {
-    let mut page = Page::new(limit);
+    let (mut page, mut buffer, mut read) = (Page::new(limit), BytesMut::new(), 0);
     let start = scan_start(prefix, after);
-    database.scan(Family::Records, &start, prefix_end(prefix).as_deref(), &mut |key, stored| {
+    // A scan that goes on after its first page would push the blocks that clients need out of the cache.
+    let fills_cache = after.is_none_or(|after| after.len() <= prefix.len());
+    database.iterate(Family::Records, &start, prefix_end(prefix).as_deref(), fills_cache, &mut |key, stored| {
         if page.is_full() {
-            return Ok(false);
+            return Ok(Next::End);
         }
-        let record = decode_record(Bytes::copy_from_slice(stored))?;
+        let bytes = key.len() + stored.len();
+        if buffer.capacity() < bytes {
+            buffer = BytesMut::with_capacity(bytes.max(read.min(BUFFER_BYTES)));
+        }
+        read += bytes;
+        buffer.extend_from_slice(key);
+        buffer.extend_from_slice(stored);
+        let mut stored = buffer.split().freeze();
+        let (key, record) = (stored.split_to(key.len()), decode_record(stored)?);
         if record.is_live(now) {
-            page.push(Bytes::copy_from_slice(key), record);
+            page.push(key, record);
         }
-        Ok(true)
+        Ok(Next::Entry)
     })?;
     Ok(page.into_records())
 }

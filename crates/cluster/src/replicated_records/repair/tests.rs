@@ -63,3 +63,25 @@ async fn a_former_owner_drops_its_copies_only_once_both_owners_have_them() {
         }
     }
 }
+
+#[tokio::test]
+async fn one_comparison_gives_both_nodes_the_records_that_they_own_and_no_others() {
+    let (a, b) = (Node::start("a", Arc::new(memory()), &[]).await, Node::start("b", Arc::new(memory()), &[]).await);
+    let c = Node::start("c", Arc::new(memory()), &[]).await;
+    a.views.send_replace(a.view(&[&b, &c]));
+    b.views.send_replace(b.view(&[&a, &c]));
+    let (first, second) = if repairs_both(&a.member, &b.member) { (&a, &b) } else { (&b, &a) };
+    let has_keepers = |node: &Node| node.cluster.records.repairs.keepers.load().len() == 3;
+    until("both know the keepers", || has_keepers(&a) && has_keepers(&b) && a.has_link_to(&b)).await;
+    let writer = |number: usize| if number.is_multiple_of(2) { [first, second] } else { [second, first] };
+    for number in 0..60 {
+        let record = SharedRecord { kind: KIND.into(), id: number.to_string(), ..SharedRecord::default() };
+        writer(number)[0].cluster.records.merge(&SharedRecord { expires_ms: u64::MAX, ..record }).await.unwrap();
+    }
+    assert!(first.cluster.records.repair(second.member.store.clone()).await);
+    let keepers = keepers_in(&a.view(&[&b, &c]));
+    for (id, other) in (0..60).map(|number| (number.to_string(), writer(number)[1])) {
+        let is_owner = owners(&keepers, KIND.name(), &id).any(|store| *store == other.member.store);
+        assert_eq!(other.cluster.records.is_here(KIND, &id).await, Ok(is_owner), "{id}");
+    }
+}
