@@ -33,11 +33,13 @@ def write_history(users: int, clusters: Iterable[Mapping[str, object]], **option
     subprocess.run([writer(), *flags, *stores], check=True)
 
 
+@cache
 def key_of(user: int) -> Ed25519PrivateKey:
     """The key of one of the first `REAL_KEYS` users."""
     return Ed25519PrivateKey.from_private_bytes(user.to_bytes(32))
 
 
+@cache
 def name_of(user: int) -> str:
     return (key_of(user).public_key().public_bytes_raw() if user < REAL_KEYS else _noise(user)).hex()
 

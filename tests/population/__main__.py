@@ -16,7 +16,7 @@ from tests.harness.tools import provided
 from tests.population import parts
 from tests.population.cluster import SETUPS, Cluster, Cost
 
-PARTS = ("costs", "erasures", "purges", "pushes", "backlogs")
+PARTS = ("erasures", "costs", "purges", "backlogs", "pushes")
 
 
 def arguments() -> argparse.Namespace:
@@ -58,19 +58,19 @@ async def measure(cluster: Cluster, users: int, options: argparse.Namespace) -> 
     before = cluster.cost()
     await cluster.start_all()
     print(f"  {cluster.binary}:\n  the first start: {cluster.cost().since(before)}")
+    if "erasures" in options.parts:
+        await parts.erasures(cluster)
     if "costs" in options.parts:
         for name, new in (await parts.costs(cluster)).items():
             if name in old:
                 frames, seconds = old[name].frames / new.frames, old[name].seconds / new.seconds
                 print(f"  a {name} took the release {frames:.0f} times the frames and {seconds:.1f} times the CPU time")
-    if "erasures" in options.parts:
-        await parts.erasures(cluster)
     if "purges" in options.parts:
         await parts.purges(cluster)
-    if "pushes" in options.parts:
-        await parts.pushes(cluster, users)
     if "backlogs" in options.parts:
         await parts.backlogs(cluster)
+    if "pushes" in options.parts:
+        await parts.pushes(cluster, users)
     cluster.kill_all()
     service.close()
     print(f"  the most memory that a node had: {cluster.peak_mib} MiB")

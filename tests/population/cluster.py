@@ -18,7 +18,9 @@ from tests.harness.process import Process
 from tests.population.users import PushService
 
 SETUPS = ("rocksdb", "postgres", "regions")
-REST_SECONDS = 900
+REST_SECONDS = 1800
+# A node counts its records and begins its first hourly sweeps these times after its start.
+FIRST_COUNT_SECONDS, FIRST_SWEEP_SECONDS = 30, 300
 SETTINGS = {
     "RELAY_MEMORY_BYTES": "256MiB",
     "RELAY_MAX_STORAGE_BYTES": "16GiB",
@@ -84,7 +86,11 @@ class Cluster(ExitStack):
 
     async def start_all(self) -> None:
         await asyncio.gather(*map(self.start, self.nodes[:3]))
-        await self.rest()
+        begun = time.monotonic()
+        await self.rest(FIRST_COUNT_SECONDS)
+        # With large stores, the sweeps would fall into one of the measurements.
+        if (took := time.monotonic() - begun) > FIRST_SWEEP_SECONDS / 3:
+            await self.rest(FIRST_SWEEP_SECONDS - took)
 
     async def stop(self, node: Node, number: int = signal.SIGTERM) -> None:
         self.ready.remove(node)
@@ -118,8 +124,9 @@ class Cluster(ExitStack):
         servers = self.database.process_ids() if self.database else []
         return _seconds([*servers, *(process.pid for process in self.processes.values())])
 
-    async def rest(self) -> None:
+    async def rest(self, at_least: float = 0) -> None:
         """Waits until the nodes are settled, and have hardly talked or worked for three seconds."""
+        await asyncio.sleep(at_least)
         deadline = time.monotonic() + REST_SECONDS
         while time.monotonic() < deadline:
             before = self.cost()

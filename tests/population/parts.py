@@ -14,7 +14,7 @@ from random import Random
 
 from tests.harness.history import name_of, stores_of
 from tests.harness.process import cpu_group, in_control_group, limit_cpu
-from tests.population.cluster import Cluster, Cost
+from tests.population.cluster import FIRST_COUNT_SECONDS, Cluster, Cost
 from tests.population.users import LOST, User
 
 # Each measurement has its own users.
@@ -46,10 +46,10 @@ def events(cluster: Cluster) -> dict[str, Callable[[], Awaitable[None]]]:
 async def costs(cluster: Cluster) -> dict[str, Cost]:
     """Measures a restart and a pause without clients, each until the nodes are at rest again."""
     found = {}
-    for name in ("restart", "pause"):
+    for name in ("pause", "restart"):
         before = cluster.cost()
         await events(cluster)[name]()
-        await cluster.rest()
+        await cluster.rest(FIRST_COUNT_SECONDS if name == "restart" else 0)
         found[name] = cluster.cost().since(before)
         print(f"  a {name}: {found[name]}")
     return found
@@ -171,7 +171,7 @@ async def purges(cluster: Cluster) -> None:
         finally:
             await cluster.stop(node, signal.SIGKILL) if node in cluster.ready else cluster.kill_all()
     await cluster.start(node)
-    await cluster.rest()
+    await cluster.rest(FIRST_COUNT_SECONDS)
 
 
 async def erasures(cluster: Cluster) -> float:
