@@ -79,7 +79,7 @@ pub enum PurgeError {
 pub struct Purged {
     pub deleted: u64,
     /// Whether the sender can rely on the purge reaching all stores behind this receiver: either they have all applied
-    /// it, or the receiver has recorded it for them.
+    /// it, or the receiver has recorded it for them. A cluster confirms an erasure only in the first case.
     pub is_safe: bool,
 }
 

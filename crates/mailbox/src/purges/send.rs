@@ -65,7 +65,11 @@ impl Purges {
                 self.purge_at(others, &MailPurge { your_until_ms: 0, ..purge }, age).await
             }
         };
-        let is_safe = here.is_safe || self.all_stores_confirmed(&elsewhere).await?;
+        // The operator is told that an erasure is done, so it is not enough that the other stores will get it later.
+        let is_everywhere =
+            || self.nodes.sees_all_stores() && self.other_stores().iter().all(|node| elsewhere.remotes.contains(node));
+        let is_safe =
+            (here.is_safe || self.all_stores_confirmed(&elsewhere).await?) && (!purge.erases || is_everywhere());
         Ok(Purged { deleted: here.deleted + elsewhere.deleted, is_safe })
     }
 
