@@ -17,9 +17,9 @@ from tests.harness.process import cpu_group, in_control_group, limit_cpu
 from tests.population.cluster import FIRST_COUNT_SECONDS, Cluster, Cost
 from tests.population.users import LOST, User
 
-# Each measurement has its own users.
-CONNECTED, VISITORS = range(10_000), range(10_000, 19_000)
-LEAVERS, ERASED, SENDER = range(19_000, 19_100), range(19_100, 19_400), 19_999
+# Each measurement has its own users. The first ones have a routing token and a recovery proof in a history of any size.
+ERASED, LEAVERS = range(300), range(300, 400)
+CONNECTED, VISITORS, SENDER = range(400, 10_400), range(10_400, 19_400), 19_999
 FIRST_SLEEPER, SLEEPERS = 20_000, 200_000
 VISITS_PER_SECOND = 50
 # The clients of a node that has ended return within this time, as they do with a random backoff.
@@ -77,7 +77,7 @@ async def backlogs(cluster: Cluster) -> None:
                 user.close()
 
     seen: set[int] = set()
-    crowd = [asyncio.create_task(stay(number)) for number in CONNECTED]
+    crowd = {number: asyncio.create_task(stay(number)) for number in CONNECTED}
     await asyncio.sleep(3 * RECONNECT_SECONDS + 5)
     for name, event in events(cluster).items():
         count, happening = len(connected), asyncio.ensure_future(event())
@@ -96,9 +96,9 @@ async def backlogs(cluster: Cluster) -> None:
                 crowd[number] = asyncio.create_task(stay(number))
             await asyncio.sleep(RECONNECT_SECONDS + 1)
             cluster.ready = ready
-    for task in crowd:
+    for task in crowd.values():
         task.cancel()
-    await asyncio.wait(crowd)
+    await asyncio.wait(crowd.values())
     await cluster.stop(cluster.nodes[3])
 
 
