@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use waystation::cluster::proto::frame::Body;
+use waystation::store::RecordKind;
 
 use super::cluster::{all_settle, others_know};
 use super::intercept;
@@ -42,9 +43,8 @@ impl FrameBudget {
             for service in services.filter(|service| service.is_filled()) {
                 let received = received.clone();
                 intercept::watch(node, service, move |body, is_request| {
-                    // An `IndexReply` is counted together with its `IndexUpdate`. The pulls are left out because no
-                    // client causes them: they copy the replicated tables over each new link, in the background.
-                    if !matches!(body, Body::IndexReply(_) | Body::DirectoryPull(_) | Body::RendezvousPull(_)) {
+                    // An `IndexReply` is counted together with its `IndexUpdate`.
+                    if !matches!(body, Body::IndexReply(_)) && !follows_new_link(body) {
                         let has_reply = is_request || matches!(body, Body::IndexUpdate(_));
                         *received.lock().entry(kind(body)).or_default() += 1 + usize::from(has_reply);
                     }
@@ -70,6 +70,15 @@ impl FrameBudget {
             "after {operation}, the nodes have received {received:?}, and may receive {:?}",
             self.allowed
         );
+    }
+}
+
+/// Whether a frame copies replicated tables or compares replicated records. No client causes that: it happens in the
+/// background, a moment after each new link.
+fn follows_new_link(body: &Body) -> bool {
+    match body {
+        Body::CompareRows(range) => RecordKind::of(&range.after) == Some(RecordKind::Replicated),
+        _ => matches!(body, Body::DirectoryPull(_) | Body::RendezvousPull(_)),
     }
 }
 
