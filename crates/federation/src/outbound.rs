@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Inner;
 use super::auth::{Changes, Side};
 use super::cluster::{FederatedCluster, Role};
+use super::connection::ConnectError;
 use super::connection::PINGS_PER_TIMEOUT;
 use super::dial::{CallError, Dialled, dial};
 use super::frames::is_vault_response;
@@ -49,7 +50,7 @@ pub async fn run(inner: Arc<Inner>, cluster: Arc<FederatedCluster>) {
 async fn keep_link(inner: &Arc<Inner>, cluster: &Arc<FederatedCluster>) -> Infallible {
     let mut retry_pace = RetryPace::new();
     let mut files = inner.settings.auth.changes();
-    let mut turn = 0_usize;
+    let (mut turn, mut was_not_served) = (0_usize, false);
     loop {
         let mut since = None;
         files.mark_seen();
@@ -75,8 +76,11 @@ async fn keep_link(inner: &Arc<Inner>, cluster: &Arc<FederatedCluster>) -> Infal
                 continue;
             }
         } else {
+            // A client port accepts clusters only once its own node has called one, so the first 404 is usual.
+            let is_usual = matches!(error, CallError::Connect(ConnectError::NotServed))
+                && !std::mem::replace(&mut was_not_served, true);
             let error = describe(&error);
-            if let Some(left_out) = inner.may_log("link") {
+            if !is_usual && let Some(left_out) = inner.may_log("link") {
                 tracing::warn!(cluster = %cluster.name, error, left_out, "no link to a federated cluster; will retry");
             }
             cluster.failed(error);

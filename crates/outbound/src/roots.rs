@@ -28,13 +28,14 @@ pub fn public_roots(environment: &BTreeMap<String, OsString>) -> RootCertStore {
     RootCertStore { roots }
 }
 
-/// Reads `SSL_CERT_FILE` or else the system's bundle, and the directories in `SSL_CERT_DIR`. Unusable files and
-/// certificates are skipped, because they are meant for all programs on the machine.
+/// Reads `SSL_CERT_FILE` or else the system's bundle, and the directories in `SSL_CERT_DIR` or else the usual one.
+/// Unusable files and certificates are skipped, because they are meant for all programs on the machine.
 #[must_use]
 pub fn system_roots(environment: &BTreeMap<String, OsString>) -> RootCertStore {
     let named = |name: &str| environment.get(name).filter(|value| !value.is_empty()).map(Path::new);
     let bundle = named("SSL_CERT_FILE").or_else(|| CA_BUNDLES.iter().map(Path::new).find(|path| path.exists()));
-    let directories = named("SSL_CERT_DIR").into_iter().flat_map(std::env::split_paths).flat_map(std::fs::read_dir);
+    let directories =
+        std::env::split_paths(named("SSL_CERT_DIR").unwrap_or(Path::new("/etc/ssl/certs"))).flat_map(std::fs::read_dir);
     let files = directories.flatten().flatten().map(|entry| entry.path()).filter(|path| path.is_file());
     let mut roots = RootCertStore::empty();
     for bytes in files.chain(bundle.map(Path::to_owned)).flat_map(|path| file::read(&path, 8 * MAX_BUNDLE_BYTES)) {
