@@ -40,7 +40,8 @@ if [ ! -d "$out" ]; then
     dpkg-deb --extract "$work"/*.deb "$work/out"
     mv -T "$work/out" "$out"
 fi
-for folder in "$out/usr/bin" "$out/usr/sbin"; do
+# Older caches have the programs of Prometheus at the top.
+for folder in "$out/usr/bin" "$out/usr/sbin" "$out"; do
     [ ! -x "$folder/$program" ] || { printf '%s\n' "$folder"; exit 0; }
 done
 fail "the package does not have it"

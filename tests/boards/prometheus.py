@@ -78,7 +78,7 @@ def running_prometheus(folder: Path, nodes: list[Node]) -> Iterator[Prometheus]:
     # Prometheus reads YAML, and JSON is YAML.
     config.write_text(json.dumps(_config(nodes)))
     files = [f"--config.file={config}", f"--storage.tsdb.path={folder / 'prometheus'}"]
-    binary = provided("tools/prometheus.sh") / "prometheus"
+    binary = provided("tools/prometheus.sh", "prometheus") / "prometheus"
     command: list[str | Path] = [binary, *files, f"--web.listen-address={address}"]
     server = Prometheus(address)
     with Process("prometheus", command, folder / "prometheus.log") as process:

@@ -12,12 +12,12 @@ RULE_TESTS = sorted((ROOT / "tests/boards/rules").glob("*.yaml"))
 
 
 def test_the_alert_rules_are_well_formed():
-    subprocess.run([provided("tools/prometheus.sh") / "promtool", "check", "rules", RULES], check=True)
+    subprocess.run([provided("tools/prometheus.sh", "promtool") / "promtool", "check", "rules", RULES], check=True)
 
 
 @pytest.mark.parametrize("file", RULE_TESTS, ids=lambda file: file.stem)
 def test_alerts_fire_and_stay_silent(file):
-    subprocess.run([provided("tools/prometheus.sh") / "promtool", "test", "rules", file], check=True)
+    subprocess.run([provided("tools/prometheus.sh", "promtool") / "promtool", "test", "rules", file], check=True)
 
 
 def test_each_alert_has_a_test_that_sees_it_fire():
