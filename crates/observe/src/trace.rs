@@ -117,7 +117,9 @@ impl Traces {
         let tracer = provider.tracer(SERVICE);
         let derived = TracerLayer { tracer: tracer.clone(), share: share.clone() };
         let ours = Targets::new().with_target(SERVICE, LevelFilter::INFO);
-        Some(tracing_opentelemetry::layer().with_tracer(tracer).and_then(derived).with_filter(ours).boxed())
+        // The library's own attributes describe threads and lines of code, which tell an operator nothing.
+        let layer = tracing_opentelemetry::layer().with_threads(false).with_location(false).with_target(false);
+        Some(layer.with_tracked_inactivity(false).with_tracer(tracer).and_then(derived).with_filter(ours).boxed())
     }
 
     /// Exports the remaining spans and stops, within `limit`.

@@ -11,6 +11,8 @@ use waystation_domain::clock::Millis;
 use waystation_domain::ids::RequestId;
 use waystation_wire::dcp::envelope::RecordId;
 
+use super::refusal::Refusal;
+use super::span;
 use super::waiter::Waiter;
 
 /// Approximate memory of a record without its texts, in bytes.
@@ -86,6 +88,14 @@ pub struct NewRequest {
     pub waiter: Waiter,
     /// The trace span; ends with the answer.
     pub span: tracing::Span,
+}
+
+impl NewRequest {
+    /// Refuses the request before it has a record.
+    pub fn refuse(mut self, refusal: Refusal, now: Millis) {
+        span::end(&self.span, Err(&refusal));
+        self.waiter.refuse(&self.request, refusal, now);
+    }
 }
 
 /// The origin of a request: the node at which the agent waits for the answer.

@@ -86,19 +86,19 @@ impl Vaults {
 
     /// Submits an agent's request to the state machine of its vault. A lone node that has disconnected its vaults
     /// refuses new ones, because it is about to end and can hand them over to nobody.
-    pub fn submit(self: &Arc<Self>, vault: &str, mut new: NewRequest, now: Millis) {
+    pub fn submit(self: &Arc<Self>, vault: &str, new: NewRequest, now: Millis) {
         let Some(state) = self.get(vault).or_else(|| self.has_room_for(vault).then(|| self.get_or_create(vault)))
         else {
             self.context.metrics.vault.error(Refusal::Full.code());
             self.context.metrics.work.failed(Work::Requests, "the node has no room for another vault");
-            return new.waiter.refuse(&new.request, Refusal::Full, now);
+            return new.refuse(Refusal::Full, now);
         };
         self.run(&state, now, |state, context| {
             // Read under the vault's lock, under which `release_vaults` disconnects the vault after it has set this.
             let is_ending = self.context.releases_vaults.load(Ordering::Relaxed) && self.context.is_alone();
             if is_ending && !state.is_known(&new.request, new.id) {
                 context.metrics.vault.error(Refusal::Unavailable.code());
-                return new.waiter.refuse(&new.request, Refusal::Unavailable, context.now);
+                return new.refuse(Refusal::Unavailable, context.now);
             }
             state.handle_request(new, context);
         });

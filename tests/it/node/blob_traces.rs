@@ -104,7 +104,7 @@ impl Collector {
 }
 
 /// Returns a string attribute; it is empty if there is none.
-fn attribute<'a>(attributes: &'a [KeyValue], key: &str) -> &'a str {
+pub(super) fn attribute<'a>(attributes: &'a [KeyValue], key: &str) -> &'a str {
     let value = attributes.iter().find(|attribute| attribute.key == key).and_then(|found| found.value.as_ref());
     match value.and_then(|value| value.value.as_ref()) {
         Some(Value::StringValue(text)) => text,

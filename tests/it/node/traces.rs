@@ -15,7 +15,7 @@ use opentelemetry_proto::tonic::collector::trace::v1::{
     ExportTracePartialSuccess, ExportTraceServiceRequest, ExportTraceServiceResponse,
 };
 use opentelemetry_proto::tonic::resource::v1::Resource;
-use opentelemetry_proto::tonic::trace::v1::Span;
+use opentelemetry_proto::tonic::trace::v1::{Span, span::SpanKind, status::StatusCode};
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::mpsc;
@@ -28,6 +28,7 @@ use tracing_subscriber::registry::Registry;
 use waystation::config::Config;
 use waystation::observe::trace::{self, Traces};
 
+use crate::support::agent::envelope;
 use crate::support::cluster::live_nodes_are;
 use crate::support::federation::federation_link_is;
 use crate::support::tls::{Authority, choose_provider};
@@ -238,6 +239,26 @@ async fn is_one_trace(origin: &Process, home: &Process, batches: &mut Batches) {
     }
     let (request, deliver) = (request.unwrap(), deliver.unwrap());
     assert_eq!((&deliver.trace_id, &deliver.parent_span_id), (&request.trace_id, &request.span_id));
+    for span in [request, deliver] {
+        assert_eq!(summary(&span), (SpanKind::Server, StatusCode::Unset, "answered"));
+    }
+}
+
+/// Returns the kind, the status and the outcome of a span, which must have no other attribute.
+fn summary(span: &Span) -> (SpanKind, StatusCode, &str) {
+    assert_eq!(span.attributes.len(), 1, "{span:?}");
+    let outcome = super::blob_traces::attribute(&span.attributes, "outcome");
+    (span.kind(), span.status.clone().unwrap_or_default().code(), outcome)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_request_is_an_error_in_its_trace() {
+    let ((endpoint, mut batches), authority) = (collector().await, Authority::new());
+    let node = traced(&endpoint, &authority.file()).await;
+    let mut agent = TestAgent::connect(node.public).await;
+    agent.send_frame("request", envelope(VAULT, "req_1")).await;
+    let (_, span) = only_span(&mut batches).await;
+    assert_eq!(summary(&span), (SpanKind::Server, StatusCode::Error, "RELAY_VAULT_NOT_CONNECTED"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -52,11 +52,11 @@ impl DerivedTrace {
         }
     }
 
-    /// Returns the root span. Only one node may make it, and only once.
+    /// Returns the root span, which stands for the request of a client. Only one node may make it, and only once.
     pub fn root(self, name: &'static str, timer: Timer) -> DerivedSpan {
         DerivedSpan(self.tracer(name).map(|tracer| {
             STARTING.set(Some(self));
-            let span = tracer.build_with_context(builder(name, timer), &Context::new());
+            let span = tracer.build_with_context(builder(name, timer).with_kind(SpanKind::Server), &Context::new());
             STARTING.set(None);
             span
         }))

@@ -15,7 +15,7 @@ use super::stop::TargetHalf;
 /// The span of a circuit that a peer of this node requests; none while tracing is off.
 pub fn open() -> Span {
     if trace::enabled() {
-        tracing::info_span!("circuit.open", outcome = Empty, otel.status_code = Empty)
+        tracing::info_span!("circuit.open", otel.kind = "server", outcome = Empty, otel.status_code = Empty)
     } else {
         Span::none()
     }
@@ -26,7 +26,7 @@ pub fn accept(traceparent: &str) -> Span {
     if !trace::enabled() {
         return Span::none();
     }
-    let span = tracing::info_span!("circuit.accept", outcome = Empty, otel.status_code = Empty);
+    let span = tracing::info_span!("circuit.accept", otel.kind = "server", outcome = Empty, otel.status_code = Empty);
     trace::set_parent(&span, traceparent);
     span
 }

@@ -11,6 +11,7 @@ use crate::frames;
 use crate::limit::VaultLimit;
 use crate::record::{Location, Origin, Record, Submitter};
 use crate::refusal::Refusal;
+use crate::span;
 use waystation_cluster::proto::{self, frame::Body, refused::Reason};
 use waystation_cluster::remote::Remote;
 use waystation_domain::clock::Millis;
@@ -209,7 +210,7 @@ impl VaultState {
         context.usage.remove_open(record);
         record.frame = Utf8Bytes::default();
         record.misses = 0;
-        record.span = tracing::Span::none();
+        span::end(&std::mem::replace(&mut record.span, tracing::Span::none()), Ok("answered"));
         let metrics = &context.metrics.vault;
         if let Origin::Local(waiter) = &mut record.origin
             && waiter.answer(&answer)
@@ -264,6 +265,7 @@ impl VaultState {
     /// Ends a request without an answer, and tells its agent and the other nodes that have the request.
     pub(super) fn give_up(&mut self, request: &RequestId, id: RecordId, refusal: &Refusal, context: &mut Context<'_>) {
         let Some(mut record) = self.remove(request, id, context) else { return };
+        span::end(&record.span, Err(refusal));
         if let Origin::Local(waiter) = &mut record.origin {
             context.metrics.vault.error(refusal.code());
             if *refusal == Refusal::Unavailable {

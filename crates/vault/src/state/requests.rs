@@ -21,13 +21,14 @@ const BACKLOG_INTERVAL: Duration = Duration::from_millis(20);
 
 impl VaultState {
     /// An agent of this node submits a request. Its waiter is told every outcome.
-    pub fn handle_request(&mut self, mut new: NewRequest, context: &mut Context<'_>) {
+    pub fn handle_request(&mut self, new: NewRequest, context: &mut Context<'_>) {
         self.last_used = context.monotonic;
         let request = new.request.clone();
         let id = new.id;
         match self.records.get_mut(&request, id) {
             Some(known) if known.expires > context.now => {
                 known.from_federation = false;
+                span::end(&new.span, Ok("repeat"));
                 return repeat(known, new.waiter, context);
             }
             Some(known) if known.is_open() => self.give_up(&request, id, &Refusal::Expired, context),
@@ -36,7 +37,7 @@ impl VaultState {
         }
         if self.has_no_room(&new.submitter, new.frame.len(), context) {
             context.metrics.vault.error(Refusal::Full.code());
-            return new.waiter.refuse(&request, Refusal::Full, context.now);
+            return new.refuse(Refusal::Full, context.now);
         }
         self.insert(Record::new(new, context.monotonic), context);
         self.route_request(&request, id, context);
