@@ -73,7 +73,7 @@ impl ApiServer {
 
     /// Returns the number of pods that a StatefulSet is to have.
     pub async fn replicas(&self, name: &str) -> anyhow::Result<u64> {
-        let scale = self.call(Method::GET, "apis/apps/v1", &format!("statefulsets/{name}/scale"), None).await?;
+        let Some(scale) = self.get("apis/apps/v1", &format!("statefulsets/{name}/scale")).await? else { return Ok(0) };
         // Kubernetes leaves a zero out.
         Ok(scale.get("spec").context("the answer is no Scale")?["replicas"].as_u64().unwrap_or(0))
     }
@@ -81,12 +81,7 @@ impl ApiServer {
     /// Gives a key of a Secret a random value unless it has one, and creates the Secret if necessary.
     async fn ensure_secret(&self, name: &str, key: &str) -> anyhow::Result<()> {
         let path = format!("secrets/{name}");
-        let live = match self.call(Method::GET, "api/v1", &path, None).await {
-            Err(error) if matches!(error.downcast_ref(), Some(Refused { status: StatusCode::NOT_FOUND, .. })) => {
-                json!({})
-            }
-            live => live?,
-        };
+        let live = self.get("api/v1", &path).await?.unwrap_or_default();
         // Earlier charts rendered the Secret, so Argo CD would prune it now.
         let annotations = json!({
             "argocd.argoproj.io/sync-options": "Prune=false",
@@ -103,6 +98,16 @@ impl ApiServer {
             format!("fieldManager=waystation-{:x}", rand::random::<u64>())
         };
         self.call(Method::PATCH, "api/v1", &format!("{path}?{options}"), Some(secret)).await.map(drop)
+    }
+
+    /// Returns an object, or `None` if it does not exist.
+    async fn get(&self, group: &str, path: &str) -> anyhow::Result<Option<Value>> {
+        match self.call(Method::GET, group, path, None).await {
+            Err(error) if matches!(error.downcast_ref(), Some(Refused { status: StatusCode::NOT_FOUND, .. })) => {
+                Ok(None)
+            }
+            found => found.map(Some),
+        }
     }
 
     async fn call(&self, method: Method, group: &str, path: &str, body: Option<Value>) -> anyhow::Result<Value> {

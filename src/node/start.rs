@@ -33,6 +33,7 @@ use waystation_config::Config;
 use waystation_crypto::noise::Responder;
 use waystation_domain::clock::Millis;
 use waystation_domain::ids::{Generation, NodeRun};
+use waystation_domain::offload::StorageCapacity;
 use waystation_edge::Edge;
 use waystation_edge::auth::Auth;
 use waystation_edge::tls::Certificates;
@@ -294,7 +295,12 @@ impl<'a> Start<'a> {
         noise: Responder,
         last_run: Option<Generation>,
     ) -> MailboxService {
+        let loads = membership.clone();
+        let gossiped = move |node: &NodeRun| {
+            loads.load_of(node).map(|load| StorageCapacity { used: load.storage_used, max: load.storage_max })
+        };
         let parts = MailboxParts {
+            gossiped: Box::new(gossiped),
             store: stores.mailboxes.clone(),
             records: stores.records.clone(),
             noise,

@@ -23,6 +23,9 @@ pub const HUGE_STORAGE: (&str, &str) = ("RELAY_MAX_STORAGE_BYTES", "109951162777
 /// Has a node move all blobs to clusters that are emptier.
 pub const ZERO_THRESHOLD: (&str, &str) = ("RELAY_FEDERATION_OFFLOAD_THRESHOLD", "0");
 
+/// Keeps a node from moving blobs to the emptier nodes of its own cluster, which come before all other targets.
+pub const NO_REBALANCING: (&str, &str) = ("RELAY_REBALANCING", "false");
+
 /// Bytes of a blob.
 pub const BODY: usize = 10_000;
 

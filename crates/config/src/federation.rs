@@ -41,7 +41,7 @@ pub struct FederationConfig {
     pub peer_timeout: Duration,
     /// Interval at which federated clusters are told how full this node is.
     pub capacity_interval: Duration,
-    /// The share of the storage, 0 to 1, above which blobs are offloaded to federated clusters.
+    /// The share of the storage, 0 to 1, above which blobs move to other nodes or to federated clusters.
     pub offload_threshold: f64,
     /// The share of the storage, 0 to 1, above which blobs of federated clusters are refused.
     pub offload_refuse: f64,

@@ -173,6 +173,10 @@ pub struct Config {
     pub federation_catch_up: bool,
     /// The maximum size of one attachment, or 0 if none may be uploaded.
     pub max_attachment_bytes: u64,
+    /// The longest lifetime of an attachment; `None`: that of all blobs.
+    pub attachment_ttl: Option<Duration>,
+    /// Whether a node that fills up moves blobs to emptier stores of its cluster.
+    pub rebalancing: bool,
     /// The size of the node's memory, and its budget for bytes in transit.
     pub memory: MemoryConfig,
     /// Admission by tokens; `None`: everybody is admitted.
@@ -409,6 +413,8 @@ impl Config {
             outbound_roots: from_files.roots,
             limits: Limits::read(values)?,
             max_attachment_bytes: typed::Typed::read(values, &table::MAX_ATTACHMENT_BYTES)?,
+            attachment_ttl: typed::Typed::read(values, &table::ATTACHMENT_TTL_SECS)?,
+            rebalancing: values.required(&table::REBALANCING, parse::boolean)?,
             fair_sharing: values.required(&table::FAIR_SHARING, parse::boolean)?,
             overload_control: values.required(&table::OVERLOAD_CONTROL, parse::boolean)?,
             federation_catch_up: values.required(&table::FEDERATION_CATCH_UP, parse::boolean)?,

@@ -39,6 +39,8 @@ reloadable! { |config|
     "RELAY_MAX_SENDER_SHARE" => config.mailbox.sender_share;
     "RELAY_MAX_STORAGE_BYTES" => config.mailbox.total_bytes;
     "RELAY_MAX_ATTACHMENT_BYTES" => config.max_attachment_bytes;
+    "RELAY_ATTACHMENT_TTL_SECS" => config.attachment_ttl;
+    "RELAY_REBALANCING" => config.rebalancing;
     "RELAY_WEB_PUSH_RATE_LIMIT" => config.web_push.rate;
     "RELAY_P2P_ADDRESS_MAX_CONNECTIONS" => config.p2p.address_max_connections;
     "RELAY_P2P_ADDRESS_RATE_LIMIT" => config.p2p.address_rate;

@@ -3,6 +3,7 @@
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -58,7 +59,9 @@ pub struct Terms {
     pub device_messages: Option<u64>,
     pub subject_bytes: Option<u64>,
     pub attachment_bytes: u64,
+    pub attachment_ttl: Option<Duration>,
     pub is_fair: bool,
+    pub rebalances: bool,
 }
 
 impl From<&Config> for Terms {
@@ -70,7 +73,9 @@ impl From<&Config> for Terms {
             device_messages: mailbox.max_device_messages,
             subject_bytes: config.auth.as_ref().and_then(|auth| auth.subject_max_bytes),
             attachment_bytes: config.max_attachment_bytes,
+            attachment_ttl: config.attachment_ttl,
             is_fair: config.fair_sharing,
+            rebalances: config.rebalancing,
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use super::access::AccessControl;
 use super::connection::{Connections, MailboxProtocol, Post};
 use super::context::Context;
 use super::local_store::{BELONGINGS, FIRST_SWEEP, LISTING, LargestMailboxes, LargestScan, SWEEP};
-use super::offload::{Goal, Offload, Progress};
+use super::offload::{Goal, GossipedCapacity, Offload, Progress};
 use super::parts::Parts;
 use super::purges::{self, PurgeError};
 use super::push::WebPush;
@@ -58,6 +58,8 @@ pub struct MailboxParts {
     pub admission: Arc<Admission>,
     /// This cluster: links to other nodes, claims and replicated records.
     pub cluster: Cluster,
+    /// How full the other nodes have said that they are.
+    pub gossiped: GossipedCapacity,
     /// Metrics.
     pub metrics: Arc<Metrics>,
     /// Runs the background tasks.
@@ -79,22 +81,25 @@ struct Inner {
     offload: Arc<Offload>,
     server: Arc<Server>,
     largest: Arc<LargestScan>,
+    totals: Arc<LargestScan>,
 }
 
 impl MailboxService {
     /// Creates the service; [`MailboxService::start`] starts its background tasks.
     #[must_use]
     pub fn new(config: &Config, parts: MailboxParts) -> Self {
-        let MailboxParts { store, records, noise, budget, throttle, admission, cluster, metrics, supervisor } = parts;
+        let MailboxParts { store, records, noise, budget, throttle, admission, cluster, gossiped, metrics, supervisor } =
+            parts;
         let parts = Parts::new(Context::new(config, budget, throttle, cluster, metrics, supervisor), &store, &records);
         let context = parts.context.clone();
         let access = AccessControl::new(&parts);
         let push = WebPush::new(config, &parts);
         let connections = Connections::new(&parts, &access, push.clone(), admission, noise, config.noise.required);
-        let offload = Offload::new(&config.federation, records, &parts);
+        let offload = Offload::new(&config.federation, records, &parts, gossiped);
         let server = Server::new(&parts, &access, &offload);
-        let largest = LargestScan::new(&context, store);
-        Self { inner: Arc::new(Inner { context, parts, access, connections, push, offload, server, largest }) }
+        let largest = LargestScan::new(&context, store.clone(), |_| Duration::from_secs(60));
+        let totals = LargestScan::new(&context, store, |took| took * 20);
+        Self { inner: Arc::new(Inner { context, parts, access, connections, push, offload, server, largest, totals }) }
     }
 
     /// Starts the background tasks, which run until the node stops, and subscribes to changes of who owns a name.
@@ -255,13 +260,18 @@ impl MailboxService {
     /// The size of the last blob for which the store had no room.
     #[must_use]
     pub fn refused_bytes(&self) -> u64 {
-        self.inner.connections.refused_bytes.load(Ordering::Relaxed)
+        self.inner.connections.room.refused_bytes.load(Ordering::Relaxed)
     }
 
-    /// Returns the largest mailboxes of this node by the last scan. Starts a new scan if the last is more than a minute
-    /// old or `anew` is set, unless one is running, and waits for it for up to `timeout`.
+    /// Returns the largest mailboxes of this node by the last scan. Starts a new scan if the last is a minute old or
+    /// `anew` is set, unless one is running, and waits for it for up to `timeout`.
     pub async fn largest(&self, anew: bool, timeout: Duration) -> Arc<LargestMailboxes> {
         self.inner.largest.result(anew, timeout).await
+    }
+
+    /// Does the same for callers that ask all the time: a result is reused for twenty times as long as its scan took.
+    pub async fn totals(&self, timeout: Duration) -> Arc<LargestMailboxes> {
+        self.inner.totals.result(false, timeout).await
     }
 
     /// Returns the `most` senders that hold most and those that send most, the heaviest addresses with several senders,
@@ -359,7 +369,7 @@ impl MailboxService {
         true
     }
 
-    /// Part of the storage quota above which this node moves blobs away; `None` without offload.
+    /// Part of the storage quota above which this node moves blobs to federated clusters; `None` without federation.
     #[must_use]
     pub fn offload_threshold(&self) -> Option<f64> {
         self.inner.offload.threshold()
@@ -426,9 +436,14 @@ impl MailboxService {
     /// # Errors
     /// When the store fails. Blobs moved before that stay moved.
     pub async fn evacuate(&self, mut report: impl FnMut(u64) + Send) -> Result<u64, StoreError> {
-        // A blob that has moved would look as if it had been acknowledged.
-        self.flush_pushes().await;
         self.inner.offload.evacuate(&mut report).await
+    }
+
+    /// The number of other nodes that are known to stay when this one goes. While one of them is out of service, an
+    /// evacuation waits for it instead of sending blobs to federated clusters.
+    #[must_use]
+    pub fn staying_nodes(&self) -> &AtomicU64 {
+        &self.inner.offload.staying
     }
 
     /// Waits for the blobs that others are moving or posting here, deletes expired ones, and returns how many are left.

@@ -9,7 +9,7 @@ use waystation_domain::mailbox::BlobId;
 use waystation_observe::refusals::Refusal;
 pub use waystation_observe::trace::Timer;
 use waystation_observe::trace::{DerivedTrace, Outcome};
-use waystation_store::{Put, StoreError, StoredBlob};
+use waystation_store::{Put, StoredBlob};
 
 /// Number of bytes at the end of a blob that enter its trace id. They hold the tag of a ciphertext, and bound the cost.
 const TAIL_BYTES: usize = 256;
@@ -25,16 +25,16 @@ pub fn trace_of(id: BlobId, body: &[u8]) -> DerivedTrace {
 }
 
 /// Records a put. One that stores nothing new is a trace of its own, because the trace of a blob has one root.
-pub fn store(timer: Timer, body: &[u8], put: &Result<Put, StoreError>) {
+pub fn store(timer: Timer, body: &[u8], put: Result<Put, BlobRefusal>) {
     let trace = match put {
-        Ok(Put::Stored(id)) => trace_of(*id, body),
+        Ok(Put::Stored(id)) => trace_of(id, body),
         _ => DerivedTrace::of(rand::random()),
     };
     trace.root("mailbox.store", timer).outcome(match put {
         Ok(Put::Stored(_)) => Outcome::Done("stored"),
         Ok(Put::Duplicate(_) | Put::Tombstone) => Outcome::Done("repeat"),
-        Ok(Put::Refused(full)) => Outcome::Failed(BlobRefusal::from(*full).label()),
-        Err(_) => Outcome::Failed(BlobRefusal::StoreFailed.label()),
+        Ok(Put::Refused(full)) => Outcome::Failed(BlobRefusal::from(full).label()),
+        Err(why) => Outcome::Failed(why.label()),
     });
 }
 

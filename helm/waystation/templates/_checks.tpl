@@ -63,6 +63,7 @@ RELAY_FEDERATION_TLS_KEY: set federation.tls.existingSecret instead
 RELAY_GOSSIP_ADDR: set listenHost instead
 RELAY_GRPC_ADDR: set listenHost instead
 RELAY_KUBERNETES_ACCOUNT_DIR: set evacuationTimeoutSeconds instead
+RELAY_KUBERNETES_EPHEMERAL: it follows persistence.enabled
 RELAY_LISTEN_ADDR: set listenHost, and service.port for the port, instead
 RELAY_METRICS_ADDR: set listenHost instead
 RELAY_METRICS_TOKEN: put it into a Secret, and name that in metrics.existingSecret

@@ -65,6 +65,9 @@ RELAY_DRAIN_TIMEOUT_SECS: {{ .Values.drainTimeoutSeconds | int | quote }}
 {{- with include "waystation.evacuates" . }}
 RELAY_EVACUATION_TIMEOUT_SECS: {{ quote . }}
 RELAY_KUBERNETES_ACCOUNT_DIR: /etc/waystation/kubernetes
+{{- if not $.Values.persistence.enabled }}
+RELAY_KUBERNETES_EPHEMERAL: "true"
+{{- end }}
 {{- end }}
 RELAY_LISTEN_ADDR: {{ printf "%s:8080" $host | quote }}
 {{- with include "waystation.tls" . | fromYaml }}

@@ -71,6 +71,9 @@ impl AdminCli {
             (at, counting) => {
                 let anew = if counting { "; being counted anew" } else { "" };
                 say!("of {} mailboxes that hold something, as of {} ago{anew}", answer.counted, ago(at));
+                if let Some(attachments) = answer.attachments.filter(|attachments| attachments.count > 0) {
+                    say!("and besides them {}", super::status::describe_attachments(attachments));
+                }
             }
         }
         super::undone::check(&answer)

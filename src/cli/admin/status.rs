@@ -10,8 +10,8 @@ use super::unknown::Counts;
 use super::{AdminCli, print_json, problems};
 use waystation_edge::admin::names::label;
 use waystation_edge::admin::proto::{
-    ClusterStatusRequest, ClusterStatusResponse, ListMetricsRequest, MoveIn, NodeMetrics, NodeStatusRequest,
-    NodeStatusResponse, Phase,
+    Attachments, ClusterStatusRequest, ClusterStatusResponse, ListMetricsRequest, MoveIn, NodeMetrics,
+    NodeStatusRequest, NodeStatusResponse, Phase,
 };
 
 /// The gauge that is 1 while a node can use its database. The console reads it too.
@@ -62,6 +62,11 @@ fn describe_database(id: &str, nodes: &[&NodeMetrics]) -> String {
     format!("{id}: {state}, nodes {}", names.join(", "))
 }
 
+pub(super) fn describe_attachments(attachments: Attachments) -> String {
+    let plural = if attachments.count == 1 { "" } else { "s" };
+    format!("{} in {} attachment{plural}", bytes(attachments.bytes), attachments.count)
+}
+
 type Lines = Vec<(&'static str, String)>;
 
 fn node_lines(node: &NodeStatusResponse) -> Lines {
@@ -74,6 +79,9 @@ fn node_lines(node: &NodeStatusResponse) -> Lines {
     let waiting = waiting.as_deref().unwrap_or("number of waiting blobs unknown");
     let stored = known("blob_bytes", bytes(node.blob_bytes)).unwrap_or_else(|| "unknown".to_owned());
     let quota = known("blob_bytes_max", format!(" of {}", bytes(node.blob_bytes_max))).unwrap_or_default();
+    let attached = node.attachments.filter(|attached| attached.count > 0);
+    let attached =
+        attached.map(|attached| format!(", of which {}", describe_attachments(attached))).unwrap_or_default();
     let NodeStatusResponse { p2p_connections, reservations, circuits, .. } = node;
     vec![
         ("node", format!("{} {}, {state}", node.node_id, node.version)),
@@ -84,7 +92,7 @@ fn node_lines(node: &NodeStatusResponse) -> Lines {
         ("mailboxes", format!("{} sessions, {waiting}", node.mailbox_sessions)),
         ("peers", format!("{p2p_connections} libp2p connections, {reservations} reservations, {circuits} circuits")),
         ("turn", format!("{} allocations, {} in use", node.allocations, node.allocations_in_use)),
-        ("stored", stored + &quota),
+        ("stored", stored + &quota + &attached),
     ]
 }
 

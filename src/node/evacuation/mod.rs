@@ -22,6 +22,7 @@ mod send;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -121,7 +122,8 @@ impl Evacuation {
         let mut last_progress = Instant::now();
         loop {
             let mut present = self.nodes_in_service();
-            if present.is_empty() && begun.elapsed() >= JOIN_MARGIN {
+            let may_be_last = self.mailbox.staying_nodes().load(Ordering::Relaxed) == 0;
+            if present.is_empty() && may_be_last && begun.elapsed() >= JOIN_MARGIN {
                 present = self.clusters_in_service().await;
             }
             if present != targets {

@@ -11,6 +11,7 @@ use crate::support::admin::{admin, printed};
 use crate::support::cluster::{SECRET, kill};
 use crate::support::federation::{FEDERATION_SECRET, NO_PEERS, federation_settings, is_federated, two_clusters};
 use crate::support::metrics::metric_is;
+use crate::support::offload::{NO_REBALANCING, STORAGE};
 use crate::support::postgres::Server;
 use crate::support::problems::{becomes_ready, ends, is_ready, keeps_failing, listed, problems};
 use crate::support::small_disk::SmallDisk;
@@ -66,8 +67,7 @@ async fn a_node_with_a_full_disk_is_ready_only_while_no_other_can_serve() {
 #[tokio::test]
 async fn a_node_for_mailboxes_alone_lists_its_full_store_and_leaves_senders_to_a_node_with_room() {
     let healthy = TestNode::start(&[]).await;
-    let settings =
-        [("RELAY_MAX_STORAGE_BYTES", "1MiB"), ("RELAY_SERVICES", "mailbox"), ("RELAY_FAIR_SHARING", "false")];
+    let settings = [STORAGE, NO_REBALANCING, ("RELAY_SERVICES", "mailbox"), ("RELAY_FAIR_SHARING", "false")];
     let full = healthy.join(&settings).await;
     let (mut sender, mut number) = (TestMailbox::quiet(full.public, &id('a')).await, 0);
     let mut send = async || {

@@ -131,7 +131,7 @@ async fn rows(store: &RocksStore, is_source: bool) -> BTreeMap<String, Option<Mi
     let tombstones = store.tombstones(None, 1000, AT).await.unwrap();
     let mut entries = store.forwarding_entries(None, None, 1000, AT).await.unwrap();
     let blobs = store.oldest(None, u8::MAX, PageLimit { blobs: 1000, bytes: 1 << 20 }, AT).await.unwrap().blobs;
-    entries.retain(|(_, entry)| !entry.destination.is_empty());
+    entries.retain(|(_, entry)| entry.destination.starts_with(b"https"));
     assert!(!is_source || ![tombstones.len(), entries.len(), blobs.len()].contains(&0));
     rows.extend(tombstones.iter().map(|tombstone| (format!("{tombstone:?}"), None)));
     rows.extend(entries.iter().map(|entry| (format!("{entry:?}"), None)));

@@ -16,8 +16,8 @@ use crate::support::federation::{
 use crate::support::gate::Gate;
 use crate::support::metrics::{count, counter_is};
 use crate::support::offload::{
-    BLOBS_KEPT, BODY, HUGE_STORAGE, STORAGE, THRESHOLD, ZERO_THRESHOLD, acknowledge, blobs, fill, knows_of, numbers,
-    read,
+    BLOBS_KEPT, BODY, HUGE_STORAGE, NO_REBALANCING, STORAGE, THRESHOLD, ZERO_THRESHOLD, acknowledge, blobs, fill,
+    knows_of, numbers, read,
 };
 use crate::support::{TestMailbox, TestNode, id, until, until_async};
 
@@ -255,7 +255,7 @@ async fn a_purge_deletes_moved_blobs_also_after_their_cluster_was_down() {
 #[tokio::test]
 async fn a_client_that_accepts_hints_gets_them_after_its_blobs_instead_of_moved_ones() {
     let there = vec![("RELAY_PUBLIC_URL", "wss://there.example"), HUGE_STORAGE];
-    let regions = federated_clusters_with(&[2, 1], &[STORAGE], &[vec![THRESHOLD], there]).await;
+    let regions = federated_clusters_with(&[2, 1], &[STORAGE], &[vec![THRESHOLD, NO_REBALANCING], there]).await;
     let (us, other, eu) = (&regions[0][0], &regions[0][1], &regions[1][0]);
     fill(us, 0, BLOBS_KEPT as u8 + 2).await;
     until("two have moved", || blobs(us) == BLOBS_KEPT && blobs(eu) == 2).await;

@@ -24,7 +24,8 @@ use crate::support::federation::{
 use crate::support::mailbox::device_message;
 use crate::support::metrics::{count, counter_is};
 use crate::support::offload::{
-    HUGE_STORAGE, STORAGE, ZERO_THRESHOLD, acknowledge, blobs, fill, fill_for_one_offer, knows_of, numbers, read,
+    HUGE_STORAGE, NO_REBALANCING, STORAGE, ZERO_THRESHOLD, acknowledge, blobs, fill, fill_for_one_offer, knows_of,
+    numbers, read,
 };
 use crate::support::{TcpProxy, TestMailbox, TestNode, id, in_time, until, until_async};
 
@@ -261,7 +262,7 @@ async fn an_offer_that_is_repeated_to_another_node_of_a_cluster_is_not_stored_tw
 
 #[tokio::test]
 async fn an_evacuated_node_moves_no_blob_to_another_node_that_another_cluster_may_have() {
-    let (us, eu) = two_clusters(&[STORAGE], [&[ZERO_THRESHOLD], &[NO_PEERS, HUGE_STORAGE]]).await;
+    let (us, eu) = two_clusters(&[STORAGE, NO_REBALANCING], [&[ZERO_THRESHOLD], &[NO_PEERS, HUGE_STORAGE]]).await;
     let nodes = [us.join(&[STORAGE, ("RELAY_REGION", "region-0")]).await, us];
     all_meet(&nodes).await;
     let [other, us] = nodes;
@@ -282,7 +283,7 @@ async fn an_evacuated_node_moves_no_blob_to_another_node_that_another_cluster_ma
 
 #[tokio::test]
 async fn an_evacuation_does_not_wait_for_a_cluster_that_is_down() {
-    let (us, eu) = two_clusters(&[STORAGE], [&[ZERO_THRESHOLD], &[NO_PEERS, HUGE_STORAGE]]).await;
+    let (us, eu) = two_clusters(&[STORAGE, NO_REBALANCING], [&[ZERO_THRESHOLD], &[NO_PEERS, HUGE_STORAGE]]).await;
     let nodes = [us.join(&[STORAGE, ("RELAY_REGION", "region-0")]).await, us];
     all_meet(&nodes).await;
     let [other, us] = nodes;

@@ -19,6 +19,7 @@ mod noise; // encrypted connections
 mod out_of_order; // messages behind the cursor
 mod posts; // blobs by HTTP
 mod raw; // contents as plain bytes
+mod rebalancing; // blobs that move to emptier nodes
 mod refused_senders; // senders whom a recipient does not want
 mod resuming; // clients that want only a part of their backlog, or none
 mod returning_nodes; // blobs of nodes that were away

@@ -6,6 +6,7 @@ use crate::support::application::{Application, handshake, update};
 use crate::support::backends::{apply, on_both_backends};
 use crate::support::cluster::all_settle;
 use crate::support::mailbox::proof;
+use crate::support::offload::{NO_REBALANCING, STORAGE};
 use crate::support::{TestNode, id};
 
 const BLOB: &[u8] = &[0; 400_000];
@@ -47,7 +48,7 @@ async fn there_is_room_exactly_while_the_blob_would_be_stored() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_sender_that_has_filled_its_share_of_the_store_still_reaches_a_connected_recipient() {
     for at in 0..2 {
-        let nodes = TestNode::cluster(2, &[("RELAY_MAX_STORAGE_BYTES", "1MiB")]).await;
+        let nodes = TestNode::cluster(2, &[STORAGE, NO_REBALANCING]).await;
         all_settle(&nodes).await;
         let (mut sender, chunk) = (Application::idle(nodes[0].public, proof(1)).await, &BLOB[..30_000]);
         sender.store("absent", &id('c'), &vec![0; 940_000]).await;

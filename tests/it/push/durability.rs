@@ -9,8 +9,9 @@ use crate::support::backends::{apply, on_both_backends};
 use crate::support::cluster::{SECRET, all_meet, kill};
 use crate::support::federation::two_clusters;
 use crate::support::mailbox::proof;
+use crate::support::offload::{HUGE_STORAGE, STORAGE, ZERO_THRESHOLD, blobs};
 use crate::support::process::waystation;
-use crate::support::{TestNode, on_disk, postgres};
+use crate::support::{TestNode, on_disk, postgres, until};
 
 const EVACUATE: &[&str] = &["drain", "--evacuate", "--watch"];
 
@@ -81,6 +82,26 @@ async fn they_outlive_the_evacuation_of_their_node_whose_last_blob_still_gets_it
     tokio::join!(printed(nodes[0].node().admin, EVACUATE), setup.expect_push(1));
     kill(&mut nodes, 0).await;
     setup.expect_kept(&nodes[0], &key).await;
+}
+
+#[tokio::test]
+async fn a_blob_that_moves_to_another_node_or_region_before_its_push_still_gets_it() {
+    let mut setup = Setup::new().await;
+    for is_abroad in [false, true] {
+        let settings = setup.with(&[("RELAY_WEB_PUSH_DELAY_MS", "10m"), STORAGE, ZERO_THRESHOLD]);
+        let nodes = if is_abroad {
+            <[_; 2]>::from(two_clusters(&[], [&settings, &[HUGE_STORAGE]]).await).into()
+        } else {
+            TestNode::start(&settings).await.joined_by(1, &[HUGE_STORAGE]).await
+        };
+        setup.subscribe(&nodes[0], 1).await;
+        store(&nodes[0], 1).await;
+        // Without another blob, the target would not stay clearly emptier.
+        store(&nodes[0], 2).await;
+        until("the first blob has moved", || blobs(&nodes[0]) <= 1 && blobs(&nodes[1]) >= 1).await;
+        // A drain ends the delay.
+        tokio::join!(printed(nodes[0].node().admin, &["drain", "--watch"]), setup.expect_push(1));
+    }
 }
 
 #[apply(on_both_backends)]

@@ -114,7 +114,8 @@ settings! {
     FEDERATION_OFFLOAD_THRESHOLD = Setting::new(
         "RELAY_FEDERATION_OFFLOAD_THRESHOLD",
         Kind::Ratio,
-        "Share of RELAY_MAX_STORAGE_BYTES above which this node moves its oldest blobs to federated clusters",
+        "Share of RELAY_MAX_STORAGE_BYTES above which this node moves its oldest blobs to emptier nodes, or else to \
+         federated clusters",
     )
     .or("0.80");
     FEDERATION_OFFLOAD_REFUSE = Setting::new(

@@ -25,6 +25,12 @@ settings! {
         "Directory of a service account, with which a stopping node asks whether its StatefulSet was scaled down. The \
          node's id must be its pod's name",
     );
+    KUBERNETES_EPHEMERAL => is_ephemeral: bool = Setting::new(
+        "RELAY_KUBERNETES_EPHEMERAL",
+        Kind::Boolean,
+        "Whether the data directory ends with the pod. A stopping node then evacuates if Kubernetes does not answer",
+    )
+    .or("false");
     EVACUATION_TIMEOUT_SECS => evacuation_timeout: Duration = Setting::new(
         "RELAY_EVACUATION_TIMEOUT_SECS",
         seconds(1, 86_400),

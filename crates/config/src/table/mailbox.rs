@@ -61,6 +61,12 @@ settings! {
          plus 512 bytes",
     )
     .or("1073741824");
+    REBALANCING = Setting::new(
+        "RELAY_REBALANCING",
+        Kind::Boolean,
+        "Whether a node above RELAY_FEDERATION_OFFLOAD_THRESHOLD moves blobs to emptier stores of its own cluster",
+    )
+    .or("true");
     MAX_ATTACHMENT_BYTES = Setting::new(
         "RELAY_MAX_ATTACHMENT_BYTES",
         bytes(0, TIB),
@@ -69,6 +75,13 @@ settings! {
     .or("4294967296");
     BLOB_TTL_SECS => ttl: Duration =
         Setting::new("RELAY_BLOB_TTL_SECS", seconds(1, 3_153_600_000), "Lifetime of a stored blob").or("7776000");
+    ATTACHMENT_TTL_SECS = Setting::new(
+        "RELAY_ATTACHMENT_TTL_SECS",
+        seconds(0, 3_153_600_000),
+        "Lifetime of newly uploaded attachments, if it is shorter than RELAY_BLOB_TTL_SECS. With 0, they live as long \
+         as other blobs",
+    )
+    .or("0");
     CLEANUP_INTERVAL => cleanup_interval: Duration = Setting::new(
         "RELAY_CLEANUP_INTERVAL",
         seconds(1, 86_400),

@@ -13,7 +13,7 @@ use super::proto::{
 use super::service::Service;
 use waystation_domain::digest;
 use waystation_domain::mailbox::{MailboxKey, Usage};
-use waystation_mailbox::{MAX_LARGEST, MAX_NAME_BYTES};
+use waystation_mailbox::{LargestMailboxes, MAX_LARGEST, MAX_NAME_BYTES};
 use waystation_runtime::session_info::{PageQuery, SessionInfo};
 
 /// Sessions or allocations in a page: the default and the limit.
@@ -50,6 +50,12 @@ impl Cursor {
     fn token(self) -> String {
         format!("{}.{}.{}", self.service, self.part, self.after)
     }
+}
+
+/// Returns the attachments that a count has found, if one has ended.
+pub(super) fn attachments(counts: &LargestMailboxes) -> Option<proto::Attachments> {
+    let (count, Usage { blobs, bytes }) = counts.attachments;
+    counts.ended.map(|_| proto::Attachments { count, blobs, bytes })
 }
 
 impl Service {
@@ -125,6 +131,7 @@ impl Service {
         ListMailboxesResponse {
             mailboxes: counts.largest.iter().take(limit).map(mailbox).collect(),
             counted: counts.counted,
+            attachments: attachments(&counts),
             counted_ms: counts.ended.map_or(0, |ended| ended.0),
             counting: counts.under_way,
             error: counts.error.clone().unwrap_or_default(),

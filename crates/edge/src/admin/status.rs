@@ -13,6 +13,9 @@ use waystation_turn::TurnServer;
 /// Time-out for reading what the store holds. If the disk hangs, operators need the rest of the status.
 const USAGE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long the status waits for a count of the attachments, before it takes the previous one.
+const COUNT_TIMEOUT: Duration = Duration::from_millis(300);
+
 /// Counts the records of a store.
 #[async_trait]
 pub trait RecordCounts: Send + Sync {
@@ -31,7 +34,10 @@ impl Service {
             Ok(Err(error)) => (Default::default(), error.to_string()),
             Err(_) => (Default::default(), "the store does not answer: check the disk or the database".to_owned()),
         };
-        let records = if store_error.is_empty() { parts.records.counts().await } else { Vec::new() };
+        let (records, counts) = match store_error.is_empty() {
+            true => tokio::join!(parts.records.counts(), parts.mailbox.totals(COUNT_TIMEOUT)),
+            false => Default::default(),
+        };
         NodeStatusResponse {
             node_id: parts.cluster.me.node.to_string(),
             generation: parts.cluster.me.generation.0,
@@ -49,6 +55,7 @@ impl Service {
             blobs: stored.blobs,
             blob_bytes: stored.bytes,
             blob_bytes_max: parts.settings.current().mailbox.total_bytes,
+            attachments: super::sessions::attachments(&counts),
             store_error,
             admission: parts.config.admission(),
             records,

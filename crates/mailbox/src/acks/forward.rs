@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::Acks;
 use crate::ClusterName;
+use crate::local_store::Target;
 use crate::nodes::{ack, ack_result, convert};
 use crate::session::Receipts;
 use waystation_cluster::index::Topic;
@@ -25,9 +26,6 @@ const FORWARD_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Maximum number of concurrent requests to one destination, one for each mailbox.
 const MAX_CONCURRENT: usize = 16;
-
-/// The scan pauses after each step for this many times the duration of the step.
-const PAUSE_FACTOR: u32 = 4;
 
 /// An acknowledged message and its mailbox.
 type AckedMessage = (MailboxKey, MessageKey);
@@ -56,7 +54,7 @@ impl Acks {
     /// Exchanges acknowledgments for all blobs that were moved to a federated cluster, or to other nodes of this one
     /// (`None`), until it stops answering. Records of acknowledged messages are replaced by tombstones.
     pub async fn exchange(&self, cluster: Option<&ClusterName>) -> Result<(), StoreError> {
-        let destination = cluster.map(convert::destination).unwrap_or_default();
+        let destination = cluster.map(|cluster| Target::Cluster(cluster.clone()).encode()).unwrap_or_default();
         let mut after = None;
         let mut open = 0_i64;
         let silent = AtomicBool::new(false);
@@ -65,14 +63,14 @@ impl Acks {
             let part = self.store.blobs.forwarding_entries(None, after, MAX_MESSAGES, self.context.moment()).await?;
             let Some((mailbox, entry)) = part.last() else { break };
             after = Some((*mailbox, entry.id.message()));
-            open += i64::try_from(part.len()).unwrap_or(i64::MAX);
+            let abroad = part.iter().filter(|(_, entry)| Target::cluster_in(&entry.destination).is_some()).count();
             let acked = self.exchange_part(&destination, part, &silent).await;
-            open -= i64::try_from(acked.len()).unwrap_or(i64::MAX);
+            open += (abroad - cluster.map_or(0, |_| acked.len())) as i64;
             self.end_forwarding(acked).await?;
             if silent.load(Ordering::Relaxed) {
                 return Ok(());
             }
-            tokio::time::sleep(begun.elapsed() * PAUSE_FACTOR).await;
+            self.context.cluster.rows.pace.rest(begun).await;
         }
         self.context.metrics.offload.hints.set(open);
         Ok(())
@@ -86,7 +84,9 @@ impl Acks {
         silent: &AtomicBool,
     ) -> Vec<AckedMessage> {
         let mut asked: BTreeMap<(bool, MailboxKey), Vec<MessageKey>> = BTreeMap::new();
-        for (mailbox, entry) in part.into_iter().filter(|(_, entry)| entry.destination == *destination) {
+        let cluster = Target::cluster_in(destination);
+        for (mailbox, entry) in part.into_iter().filter(|(_, entry)| Target::cluster_in(&entry.destination) == cluster)
+        {
             asked.entry((entry.ack_pending, mailbox)).or_default().push(entry.id.message());
         }
         let asked = asked.into_iter().map(|((ack_pending, mailbox), messages)| async move {
@@ -143,7 +143,7 @@ impl Acks {
         if self.is_void(author).await.map_err(failed)? {
             return Ok(());
         }
-        match convert::destination_from(destination) {
+        match Target::cluster_in(destination) {
             Some(cluster) => ack_result(self.ask(&cluster, ack(mailbox, message, receipts, author)).await).map(drop),
             // The blob is on another node of this cluster. If no live node knew the message, that one may be away.
             None => {
@@ -156,15 +156,20 @@ impl Acks {
         }
     }
 
-    /// Asks a federated cluster which of these messages are acknowledged there.
+    /// Asks a federated cluster, or the other stores of this one, which of these messages are acknowledged there.
     async fn fetch(
         &self,
         destination: &Bytes,
         mailbox: MailboxKey,
         messages: Vec<MessageKey>,
     ) -> Result<Vec<MessageKey>, AskError> {
-        // Other nodes of this cluster send acknowledgments by themselves.
-        let Some(cluster) = convert::destination_from(destination) else { return Ok(Vec::new()) };
+        let Some(cluster) = Target::cluster_in(destination) else {
+            // The entries of a node that is being evacuated end with it.
+            if self.context.is_draining() {
+                return Ok(Vec::new());
+            }
+            return Ok(self.look_up_elsewhere(mailbox, &messages).await.acknowledged.into_iter().collect());
+        };
         let known = MailKnown { mailbox: convert::mailbox(&mailbox), messages: convert::messages(&messages) };
         match self.ask(&cluster, Body::MailKnown(known)).await? {
             reply::Body::MailDone(known) => {
@@ -183,8 +188,11 @@ impl Acks {
         if !acked.is_empty() {
             let memory = self.context.config.dedup_memory;
             self.store.blobs.end_forwarding(acked.clone(), self.context.moment(), memory).await?;
-            // A reading of the store may miss an entry that is replaced meanwhile.
-            acked.into_iter().for_each(|(mailbox, _)| self.store.list(Topic::Tombstones, mailbox));
+            for (mailbox, _) in acked {
+                // A reading of the store may miss an entry that is replaced meanwhile.
+                self.store.list(Topic::Tombstones, mailbox);
+                self.store.moves.targets.invalidate(&mailbox);
+            }
         }
         Ok(())
     }

@@ -81,7 +81,7 @@ impl Acks {
 
     /// Looks up messages in the other stores. A copy may be delivered twice if a live node or its database does not
     /// answer.
-    async fn look_up_elsewhere(&self, mailbox: MailboxKey, messages: &[MessageKey]) -> KnownMessages {
+    pub(super) async fn look_up_elsewhere(&self, mailbox: MailboxKey, messages: &[MessageKey]) -> KnownMessages {
         let ask = |run: NodeRun| {
             let known = MailKnown { mailbox: convert::mailbox(&mailbox), messages: convert::messages(messages) };
             async move {

@@ -55,7 +55,7 @@ impl Connections {
             }
             let quota = limit + limit / 16 + MAX_CHUNK_BYTES as u64;
             let attachment = MailboxKey::attachment(&owner, &attachment_id);
-            let chunk = blob(attachment, index + 1, session.sender, ciphertext, lifetime(ttl_secs));
+            let chunk = blob(attachment, index + 1, session.sender, ciphertext, this.attachment_lifetime(ttl_secs));
             this.put_in_attachment(&session, chunk, Some(quota), turn).await
         });
     }
@@ -69,7 +69,8 @@ impl Connections {
             }
             let attachment = MailboxKey::attachment(&owner, &finish.attachment_id);
             this.attachments.check_upload(attachment).await?;
-            let (sender, lifetime, ttl) = (session.sender, lifetime(finish.ttl_secs), this.context.config.ttl);
+            let (sender, lifetime, ttl) =
+                (session.sender, this.attachment_lifetime(finish.ttl_secs), this.context.config.ttl);
             let recipients = finish.recipient_ids.iter().map(|id| MessageKey::of_release(attachment, id)).collect();
             let manifest = Manifest { sender, expires: time::now().plus(lifetime.unwrap_or(ttl).min(ttl)), recipients };
             let manifest = blob(attachment, MANIFEST_RANK, sender, manifest.encode(), lifetime);
@@ -77,6 +78,12 @@ impl Connections {
             this.context.metrics.mailbox.attachments.inc();
             Ok(())
         });
+    }
+
+    /// Returns the shorter of the lifetimes that the sender and the operator have set, if any.
+    fn attachment_lifetime(&self, ttl_secs: Option<NonZeroU64>) -> Option<Duration> {
+        let asked = ttl_secs.map(|seconds| Duration::from_secs(seconds.get()));
+        asked.into_iter().chain(self.context.terms.load().attachment_ttl).min()
     }
 
     /// Stores a chunk or a manifest within the sender's share of the store. Of the limits of a mailbox, only `bytes`
@@ -194,8 +201,4 @@ impl Connections {
         downloads.truncate(MAX_DOWNLOADS);
         Ok(chunk.body)
     }
-}
-
-fn lifetime(ttl_secs: Option<NonZeroU64>) -> Option<Duration> {
-    ttl_secs.map(|seconds| Duration::from_secs(seconds.get()))
 }

@@ -3,14 +3,13 @@
 //! A connection may have many blobs in progress at once. Each has a [`Turn`], which makes sure that the blobs are
 //! stored in the order in which they arrived.
 
-use std::fmt::Display;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::room::Wanted;
 use super::{Connections, Request};
 use crate::MAX_NAME_BYTES;
 use crate::local_store::{BlobHeader, Receipt};
@@ -20,9 +19,8 @@ use crate::session::{
     Announcement, Attached, Chained, Origin, Outcome, Session, Stored, Turn, acknowledgment, random_id,
 };
 use crate::span::{self, Timer};
-use waystation_domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, charge};
-use waystation_observe::work::Work;
-use waystation_store::{MAX_TOMBSTONES, NewBlob, Put, StoreError, StoredBlob};
+use waystation_domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, charge};
+use waystation_store::{MAX_TOMBSTONES, NewBlob, Put, StoredBlob};
 use waystation_wire::vauchi::handshake::is_id;
 use waystation_wire::vauchi::incoming::Incoming as Message;
 use waystation_wire::vauchi::payload::{AccountRevoked, EncryptedUpdate, Status};
@@ -143,15 +141,6 @@ impl Connections {
         }
     }
 
-    /// Raises a sender's ceiling in a nearly full store if the recipient is connected, because the blob will soon be
-    /// gone. The copies for a group's absent members would otherwise keep a file from those who are online.
-    pub(super) async fn favour_connected(&self, mailbox: MailboxKey, ceiling: u64, charge: u64, turn: &Turn) -> u64 {
-        match self.senders.ceiling_for_connected(ceiling, charge).filter(|_| !mailbox.is_attachment()) {
-            Some(raised) if turn.prepare(Box::pin(self.nodes.is_subscribed(mailbox))).await => raised,
-            _ => ceiling,
-        }
-    }
-
     /// Stores a blob within all quotas, and updates the metrics. The caller must pass the result to [`Self::announce`].
     pub(super) async fn put(
         &self,
@@ -180,80 +169,41 @@ impl Connections {
         {
             turn.prepare(Box::pin(push.wait_for_room(mailbox, sender))).await?;
         }
-        let (header, body) = (blob.header.clone(), blob.body.clone());
         let timer = Timer::start();
-        let from = origin.subject.is_none().then_some(origin.address);
         if let Some(sweep) = self.store.backpressure().map(Box::pin) {
             turn.prepare(sweep).await;
         }
-        let mut share = self.senders.share(blob.from, origin, charge(body.len()), begun, &turn).await;
-        share.ceiling = self.favour_connected(mailbox, share.ceiling, charge(body.len()), &turn).await;
-        // The put is tried even if the sender has no room left, because a repeat of a stored message must still be
-        // answered `Stored`.
-        let (put, tail) = self.shares.put(from, blob, Quota { total_bytes: share.ceiling, ..quota }, turn).await;
-        share.is_stored = matches!(put, Ok(Put::Stored(_)));
+        let wanted = Wanted { origin, sender: blob.from, mailbox, charge: charge(blob.body.len()), quota };
+        let put = self.room.put(&wanted, &blob, turn).await;
         if let Some(timer) = timer {
-            span::store(timer, &body, &put);
-        }
-        if let Some(outcome) = health_outcome(&put) {
-            self.context.metrics.work.record(Work::Blobs, &outcome);
+            span::store(timer, &blob.body, put.as_ref().map(|(put, _)| *put).map_err(|why| *why));
         }
         let metrics = &self.context.metrics.mailbox;
         metrics.store_seconds.observe(begun.elapsed().as_secs_f64());
-        match put {
-            Ok(Put::Stored(blob)) => {
+        match put? {
+            (Put::Stored(id), tail) => {
                 self.context.count_blobs(1, 0);
                 // Every acknowledged blob leaves a tombstone. A busy node would reach the limit on tombstones before
                 // the next regular sweep, so request one early.
                 if (metrics.stored.inc() + 1).is_multiple_of(MAX_TOMBSTONES / 16) {
                     self.store.sweeps.request();
                 }
-                let position = BlobPosition { rank, id: blob };
+                let (position, NewBlob { header, body, .. }) = (BlobPosition { rank, id }, blob);
                 let attached = tail.and_then(|tail| Attached::behind(tail, StoredBlob { position, header, body }));
                 Ok(Some(Announcement { mailbox, position, attached, lifetime, waker }))
             }
             // Announce a duplicate too. The first put may have succeeded although the store's reply was lost, in which
             // case the blob was never announced.
-            Ok(Put::Duplicate(blob)) => {
+            (Put::Duplicate(id), _) => {
                 metrics.duplicates.inc();
-                let position = BlobPosition { rank, id: blob };
-                Ok(Some(Announcement { mailbox, position, attached: None, lifetime, waker }))
+                Ok(Some(Announcement { mailbox, position: BlobPosition { rank, id }, attached: None, lifetime, waker }))
             }
-            Ok(Put::Tombstone) => {
+            (Put::Tombstone, _) => {
                 metrics.duplicates.inc();
                 Ok(None)
             }
-            Ok(Put::Refused(QuotaExceeded::Store)) if share.ceiling == 0 => Err(BlobRefusal::SubjectQuota),
-            Ok(Put::Refused(QuotaExceeded::Store)) => {
-                self.refused_bytes.store(charge(body.len()), Ordering::Relaxed);
-                if share.would_fit(quota.total_bytes) {
-                    return Err(BlobRefusal::FairShare);
-                }
-                self.context.metrics.work.limited(Work::Blobs, "they exceed RELAY_MAX_STORAGE_BYTES");
-                Err(BlobRefusal::StoreFull)
-            }
-            Ok(Put::Refused(full)) => {
-                self.store.sweeps.request();
-                Err(full.into())
-            }
-            Err(StoreError::BlobTooLarge { .. }) => Err(BlobRefusal::Size),
-            Err(error) => {
-                self.context.store_failed("put", &error);
-                Err(BlobRefusal::StoreFailed)
-            }
+            (Put::Refused(full), _) => Err(full.into()),
         }
-    }
-}
-
-/// Returns how the result of a put counts towards the node's health. Returns `None` for results that a client can cause
-/// by itself, such as a full mailbox.
-pub(super) fn health_outcome(put: &Result<Put, StoreError>) -> Option<Result<(), &dyn Display>> {
-    match put {
-        Ok(Put::Stored(_)) => Some(Ok(())),
-        Ok(Put::Refused(QuotaExceeded::Disk)) => Some(Err(&"the disk is full")),
-        Ok(Put::Duplicate(_) | Put::Tombstone | Put::Refused(_)) => None,
-        Err(StoreError::BlobTooLarge { .. }) => None,
-        Err(error) => Some(Err(error)),
     }
 }
 

@@ -8,7 +8,6 @@ mod attachments;
 mod blobs;
 mod device_sync;
 mod handshake;
-mod mailbox_shares;
 mod multicast;
 mod overload;
 mod post;
@@ -22,7 +21,6 @@ mod room;
 mod tests;
 
 use std::net::IpAddr;
-use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::task::{self, Poll};
 use std::time::Duration;
@@ -43,7 +41,6 @@ use super::purges::Purges;
 use super::push::WebPush;
 use super::refusal::{FrameRefusal, HandshakeRefusal};
 use super::refused_senders::RefusedSenders;
-use super::senders::Senders;
 use super::session::{Chained, Channel, MailboxKind, Outcome, Pipeline, Session};
 use super::{MAX_NAME_BYTES, OVERSIZE_FACTOR};
 use waystation_crypto::ed25519::PublicKey;
@@ -63,9 +60,9 @@ use waystation_wire::vauchi::proof::NONCE_BYTES;
 
 use acks::AckShare;
 use answers::RefusalBudget;
-use mailbox_shares::MailboxShares;
 pub use post::Post;
 use rates::Rates;
+use room::Room;
 
 /// Protocol state of one client connection.
 pub struct MailboxProtocol {
@@ -101,13 +98,10 @@ pub struct Connections {
     delivery: Arc<Delivery>,
     push: Option<Arc<WebPush>>,
     pub rates: Rates,
-    shares: MailboxShares,
-    senders: Arc<Senders>,
+    pub room: Room,
     refused: Arc<RefusedSenders>,
     attachments: Arc<Attachments>,
     admission: Arc<Admission>,
-    /// The size of the last blob for which the store had no room.
-    pub refused_bytes: AtomicU64,
     /// Counts the acknowledgments that are in the background.
     background_acks: Quota<AckShare>,
     /// Each HTTP post holds a read lock while its blob is stored, so that a drain can wait for all posts.
@@ -280,7 +274,6 @@ impl Connections {
         let Parts { context, store, nodes, purges, acks, delivery, .. } = parts.clone();
         let access = access.clone();
         let rates = Rates::new(&context);
-        let shares = MailboxShares::new(&context, &store);
         Arc::new(Self {
             access,
             noise,
@@ -293,12 +286,10 @@ impl Connections {
             delivery,
             push,
             rates,
-            shares,
-            senders: parts.senders.clone(),
+            room: Room::new(parts),
             refused: parts.refused.clone(),
             attachments: parts.attachments.clone(),
             admission,
-            refused_bytes: AtomicU64::default(),
             background_acks: Quota::default(),
             posts: RwLock::default(),
         })

@@ -14,12 +14,12 @@ use tempfile::TempDir;
 use tokio::runtime::Builder;
 use tokio::task::yield_now;
 
-use super::blobs::health_outcome;
+use super::room::Wanted;
 use super::*;
 use crate::context::Terms;
 use crate::context::tests::context;
 use crate::refusal::BlobRefusal;
-use crate::session::{Identity, Receipts};
+use crate::session::{Identity, Origin, Receipts};
 use waystation_crypto::noise::StaticKey;
 use waystation_domain::address::AddressKey;
 use waystation_domain::clock::Millis;
@@ -42,10 +42,7 @@ fn a_blob_keeps_its_turn_while_the_share_of_its_address_is_counted() {
         let (blobs, records): (Arc<dyn Mailboxes>, Arc<dyn Records>) = (rocks.clone(), rocks);
         let parts = Parts::new(context(records.clone()), &blobs, &records);
         let (connections, mailbox) = (connections(&parts), MailboxKey::blobs("r"));
-        let from = AddressKey::from(IpAddr::from(Ipv4Addr::LOCALHOST));
-        let put = async |blob, quota| {
-            connections.shares.put(Some(from), blob, quota, Pipeline::default().next_turn()).await.0
-        };
+        let put = async |blob, quota| put_from(&connections, Ipv4Addr::LOCALHOST.into(), blob, quota).await;
         let blob = |id| blob(mailbox, id);
         let quota = Quota { sender_blobs: Some(1), ..Quota::UNLIMITED };
         assert!(matches!(put(blob("read"), quota).await, Ok(Put::Stored(_))));
@@ -69,6 +66,12 @@ pub fn connections(parts: &Parts) -> Arc<Connections> {
     Connections::new(parts, &AccessControl::new(parts), None, Admission::unlimited().into(), noise, false)
 }
 
+async fn put_from(connections: &Connections, from: IpAddr, blob: NewBlob, quota: Quota) -> Result<Put, BlobRefusal> {
+    let origin = Origin { address: AddressKey::from(from), key: None, subject: None };
+    let wanted = Wanted { origin, sender: blob.from, mailbox: blob.mailbox, charge: charge(blob.body.len()), quota };
+    Ok(connections.room.put(&wanted, &blob, Pipeline::default().next_turn()).await?.0)
+}
+
 fn blob(mailbox: MailboxKey, id: &str) -> NewBlob {
     let (message, from) = (MessageKey::of("s", "r", id), SenderKey([1; 16]));
     let (header, receipt, body) = (Bytes::new(), Bytes::new(), Bytes::new());
@@ -81,12 +84,14 @@ pub fn memory() -> (Arc<dyn Mailboxes>, Arc<dyn Records>) {
 }
 
 #[tokio::test]
-async fn a_blob_that_no_store_would_take_is_no_failure_of_the_node() {
+async fn a_blob_that_no_store_would_take_is_too_large() {
     let (blobs, records) = memory();
     let huge = NewBlob { body: vec![0; MAX_BODY_BYTES + 1].into(), ..blob(MailboxKey::blobs("r"), "huge") };
-    let put = blobs.put(huge, Quota::UNLIMITED, context(records).moment()).await;
-    assert!(put.is_err() && health_outcome(&put).is_none());
-    assert!(matches!(health_outcome(&Err(StoreError::Stopped)), Some(Err(_))));
+    let connections = connections(&Parts::new(context(records.clone()), &blobs, &records));
+    assert_eq!(
+        put_from(&connections, Ipv4Addr::LOCALHOST.into(), huge, Quota::UNLIMITED).await,
+        Err(BlobRefusal::Size)
+    );
 }
 
 #[tokio::test]
@@ -110,8 +115,7 @@ async fn blobs_that_were_read_do_not_count_for_an_address_once_others_fill_the_m
     for (mailbox, quota) in [(MailboxKey::blobs("a"), by_number), (MailboxKey::blobs("b"), by_size)] {
         let put = async |sender: u8, number: u64| {
             let blob = NewBlob { from: SenderKey([sender; 16]), ..blob(mailbox, &format!("{sender} {number}")) };
-            let from = AddressKey::from(IpAddr::from([192, 0, 2, sender]));
-            connections.shares.put(Some(from), blob, quota, Pipeline::default().next_turn()).await.0
+            put_from(&connections, [192, 0, 2, sender].into(), blob, quota).await
         };
         for number in 0..SHARE {
             assert!(matches!(put(1, number).await, Ok(Put::Stored(_))));

@@ -17,9 +17,8 @@ use waystation_store::StoredBlob;
 impl Delivery {
     /// Like [`Delivery::blob_stored`], but sends the blob along with the announcement.
     pub fn attach(self: &Arc<Self>, mailbox: MailboxKey, attached: Attached) {
-        // An evacuation may have moved earlier blobs of the mailbox to another store. Only a page tells the reader
-        // where they went, so announce the blob without attaching it.
-        if !self.store.moves.recent(&mailbox).is_empty() {
+        // Only a page tells the reader where earlier blobs of the mailbox have moved.
+        if self.store.moves.targets.contains_key(&mailbox) {
             return self.blob_stored(mailbox, attached.blob.position, false);
         }
         self.wake_all_with(mailbox, None, &attached);

@@ -6,6 +6,7 @@ use std::collections::HashSet;
 use bytes::Bytes;
 
 use super::Delivery;
+use crate::local_store::Target;
 use crate::nodes::{NODE_TIMEOUT, convert};
 use crate::session::{MailboxKind, Session, frame};
 use waystation_cluster::index::Topic;
@@ -86,7 +87,7 @@ impl Delivery {
         let mut hinted = MailHinted::default();
         let Some(federation) = self.context.federation() else { return Ok(hinted) };
         for entry in self.store.moved_blobs(mailbox, MAX_HINTS).await? {
-            let Some(cluster) = convert::destination_from(&entry.destination).filter(|_| !entry.ack_pending) else {
+            let Some(cluster) = Target::cluster_in(&entry.destination).filter(|_| !entry.ack_pending) else {
                 continue;
             };
             let (id, ends_ms) = (Bytes::copy_from_slice(&entry.id.to_bytes()), entry.expires.0);

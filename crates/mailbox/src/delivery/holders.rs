@@ -236,7 +236,7 @@ impl Delivery {
     }
 
     /// Skips a holder that has failed, and retries it with exponential backoff. The backoff ends early if the holder
-    /// announces a blob.
+    /// announces a blob, or a link comes up.
     pub(super) fn leave_out(self: &Arc<Self>, to: Recipient<'_>, holder: Holder) {
         self.context.metrics.mailbox.failed_pulls.inc();
         let failed = {
@@ -249,7 +249,7 @@ impl Delivery {
         let this = self.clone();
         let session = to.session.clone();
         self.context.until_stopped(async move {
-            tokio::time::sleep(delay).await;
+            drop(tokio::time::timeout(delay, this.retry_now.notified()).await);
             if !session.channel.outbox.is_closed() && session.delivery.lock().end_backoff(holder, backoff_id) {
                 this.wake(&session);
             }

@@ -16,7 +16,7 @@ struct Pages {
     holder: Holder,
     blobs: VecDeque<StoredBlob>,
     more: bool,
-    /// The holders to which this holder is moving its blobs.
+    /// The holders to which this holder has moved earlier blobs.
     targets: Holders,
     /// The milliseconds that a move adds to the timestamp in a blob's id, to convert it to the target's clock.
     shift: i64,
@@ -51,7 +51,7 @@ impl Merge {
         self.holders.push(Pages::new(holder));
     }
 
-    /// Records where a holder is moving its blobs, and how many milliseconds that adds to their ids.
+    /// Records where a holder has moved blobs, and how many milliseconds that adds to their ids.
     pub fn set_moves(&mut self, holder: Holder, targets: Holders, shift: i64) {
         if let Some(pages) = self.holders.iter_mut().find(|pages| pages.holder == holder) {
             (pages.targets, pages.shift) = (targets, shift);
@@ -81,11 +81,13 @@ impl Merge {
         }
     }
 
-    /// Stops waiting for a holder that has failed. Also removes and returns the holders that are moving blobs to it,
-    /// because their remaining blobs must not overtake the moved ones.
+    /// Removes a holder that has failed. Also removes and returns the holders that have moved blobs to it, even by way
+    /// of others, because their remaining blobs must not overtake the moved ones.
     pub fn leave_out(&mut self, holder: Holder) -> Holders {
-        self.add(holder, Page::default());
-        self.holders.extract_if(.., |pages| pages.targets.contains(&holder)).map(|pages| pages.holder).collect()
+        self.holders.retain(|pages| pages.holder != holder);
+        let sources = self.holders.extract_if(.., |pages| pages.targets.contains(&holder));
+        let sources: Holders = sources.map(|pages| pages.holder).collect();
+        sources.into_iter().flat_map(|source| self.leave_out(source).into_iter().chain([source])).collect()
     }
 
     /// Returns the next blobs, each with its holder: at most `limit`, and none that a missing page might have to

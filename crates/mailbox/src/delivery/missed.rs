@@ -16,7 +16,7 @@ impl Delivery {
 
     /// The store works again after a failure: ends all waits for it, and looks for blobs of the writes that failed.
     pub fn store_recovered(&self) {
-        self.store_recovered.notify_waiters();
+        self.retry_now.notify_waiters();
         self.store.list_again();
         self.look_for_missed();
         self.nodes.look_up_for_all();

@@ -63,8 +63,8 @@ pub struct Delivery {
     acks: Arc<Acks>,
     /// Wakes the search for blobs that were stored and not announced.
     missed: Notify,
-    /// Wakes the deliveries that wait to try the store again.
-    store_recovered: Notify,
+    /// Wakes the deliveries that wait to try a store again.
+    pub retry_now: Notify,
 }
 
 /// A session, and the one of its mailboxes that is delivered.
@@ -122,7 +122,7 @@ impl Delivery {
             purges: purges.clone(),
             acks: acks.clone(),
             missed: Notify::new(),
-            store_recovered: Notify::new(),
+            retry_now: Notify::new(),
         })
     }
 
@@ -202,7 +202,7 @@ impl Delivery {
                     session.delivery.lock().repeat_pass();
                     let is_stopping = tokio::select! {
                         goes_on = self.context.supervisor.sleep(backoff.next(rand::random())) => !goes_on,
-                        () = self.store_recovered.notified() => false,
+                        () = self.retry_now.notified() => false,
                     };
                     if is_stopping || session.channel.outbox.is_closed() {
                         return;
@@ -342,7 +342,7 @@ impl Delivery {
         self.check_purges(to, batch).await?;
         self.check_distant(to, batch)?;
         // With a single holder its cursor suffices to recognize repeats.
-        let remember = kind == MailboxKind::Devices || self.nodes.has_remotes();
+        let remember = kind == MailboxKind::Devices || self.nodes.has_remotes() || !self.nodes.sees_all_stores();
         let mut sent: Vec<(Holder, MessageKey)> = Vec::with_capacity(batch.len());
         for (holder, blob) in batch {
             // Each blob is freed as soon as its frame is queued.

@@ -1,13 +1,12 @@
-//! Reads the pages of a mailbox from its holders, without missing blobs that an evacuation moves in the meantime.
+//! Reads the pages of a mailbox from its holders, without missing blobs that have moved or are moving.
 //!
 //! A moved blob is durable at its new holder, the *target*, before the old holder deletes it. A blob that is missing
 //! from a page of the old holder is therefore at the target already. So no blob is skipped as long as the target is
-//! read again after each page of the old holder.
+//! read again after each page of the old holder. While a target cannot be read, the old holder's blobs wait for it.
 
 use std::sync::Arc;
 
 use futures::future::join_all;
-use smallvec::SmallVec;
 
 use super::merge::Merge;
 use super::read_ahead::{Fetched, ReadAhead, Source};
@@ -32,12 +31,14 @@ impl Delivery {
         let mut targets = self.read_missing(to, merge, ahead).await?;
         // Older releases and federated clusters do not say where they move blobs. In that case the target is known from
         // its own announcement of the blobs.
-        targets.extend(to.session.delivery.lock().take_targets(to.kind));
-        for _ in 0..MAX_REREADS {
+        targets.extend(to.session.delivery.lock().take_targets(to.kind).into_iter().map(|target| (target, false)));
+        for round in 0.. {
+            let is_read = |target: Holder| merge.holders().any(|holder| holder == target);
+            targets.retain(|(target, is_settled)| !is_read(*target) || (!*is_settled && round < MAX_REREADS));
             if targets.is_empty() {
                 break;
             }
-            for target in targets {
+            for (target, _) in targets {
                 merge.read_again(target);
                 ahead.blobs_moved_to(target);
             }
@@ -47,20 +48,20 @@ impl Delivery {
     }
 
     /// Reads the next page of every holder whose page in `merge` is used up. Returns the targets to which these holders
-    /// have recently moved blobs.
+    /// have moved blobs, and whether each move is settled.
     async fn read_missing(
         self: &Arc<Self>,
         to: Recipient<'_>,
         merge: &mut Merge,
         ahead: &mut ReadAhead<'_>,
-    ) -> Result<Holders, Stop> {
+    ) -> Result<Vec<(Holder, bool)>, Stop> {
         let missing: Holders = merge.missing().collect();
         let pages =
             join_all(missing.iter().map(|holder| self.read_page(to, *holder, ahead.source(merge, *holder)))).await;
-        let mut all_targets = SmallVec::new();
+        let mut all_targets = Vec::new();
         for (holder, page) in missing.into_iter().zip(pages) {
             let Some((Pulled { page, moved_to, .. }, room)) = page? else {
-                // Holders that are moving blobs to the failed one are skipped too. They are read again when it is
+                // Holders that have moved blobs to the failed one are skipped too. They are read again when it is
                 // retried.
                 let waiting = merge.leave_out(holder);
                 waiting.into_iter().for_each(|source| to.session.delivery.lock().interrupted(to.kind, source));
@@ -68,23 +69,24 @@ impl Delivery {
             };
             merge.add(holder, page);
             ahead.hold(holder, room);
-            let targets = moved_to.iter().take(MAX_MOVES).filter_map(|moved| self.target(to, holder, moved));
-            let targets: Holders = targets.filter(|target| *target != holder).collect();
-            all_targets.extend(targets.iter().copied());
-            merge.set_moves(holder, targets, moved_to.first().map_or(0, |moved| moved.shift_ms));
+            let targets = moved_to.iter().take(MAX_MOVES);
+            let targets = targets.filter_map(|moved| Some((self.target(to, holder, moved)?, moved.is_settled)));
+            let targets: Vec<_> = targets.filter(|(target, _)| *target != holder).collect();
+            let shift = moved_to.first().map_or(0, |moved| moved.shift_ms);
+            merge.set_moves(holder, targets.iter().map(|(target, _)| *target).collect(), shift);
+            all_targets.extend(targets);
         }
         Ok(all_targets)
     }
 
-    /// Registers the store to which `source` has moved blobs as a holder of the session, and returns it. Returns `None`
-    /// if that store has no live node, because deliveries do not wait for a store that is down.
+    /// Registers the store to which `source` has moved blobs as a holder of the session, and returns it.
     fn target(&self, to: Recipient<'_>, source: Holder, moved: &MailMove) -> Option<Holder> {
         let store: StoreId = moved.store.parse().ok()?;
         let source = to.session.delivery.lock().location(source);
         let location = match source {
             Some(Location::Federated(cluster, _)) => Some(Location::Federated(cluster, store)),
             _ if store == self.context.cluster.store => None,
-            _ => Some(self.nodes.node_of(&store).map(|_| Location::Store(store))?),
+            _ => Some(Location::Store(store)),
         };
         Some(to.session.delivery.lock().add_target(location.as_ref(), to.kind))
     }
@@ -105,11 +107,13 @@ impl Delivery {
             return Ok(None);
         }
         if holder == Holder::Here {
-            if let Ok(page) = self.context.cluster.unless_stalled(self.store.page(mailbox, after, PAGE)).await {
-                let mut page = page?;
+            let read = async {
+                Ok::<_, Stop>((self.store.page(mailbox, after, PAGE).await?, self.nodes.moves_of(mailbox).await?))
+            };
+            if let Ok(read) = self.context.cluster.unless_stalled(read).await {
+                let (mut page, moved_to) = read?;
                 session.delivery.lock().answered(holder);
                 memory.admit(session, &mut page)?;
-                let moved_to = self.nodes.moves_of(mailbox).await;
                 return Ok(Some((Pulled { page, moved_to, ..Pulled::default() }, None)));
             }
         } else if self.nodes.has_consent_of(session, kind, holder).await

@@ -1,5 +1,5 @@
-//! Finds the largest mailboxes of this node by a scan of all mailbox sizes, which runs in the background and only on
-//! request.
+//! Finds the largest mailboxes of this node, and adds up its attachments, by a scan of all mailbox sizes. The scan runs
+//! in the background, and only on request.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -14,14 +14,11 @@ use waystation_domain::mailbox::{MailboxKey, Usage};
 use waystation_platform::time;
 use waystation_store::{Mailboxes, StoreError, UsageCursor};
 
-/// After each step, a scan sleeps for this many times as long as the step took, to leave the disk to other work.
-const PAUSE_FACTOR: u32 = 4;
-
 /// Maximum number of mailboxes in the result.
 pub const MAX_LARGEST: usize = 1000;
 
-/// Age up to which the last result is returned without a new scan.
-const MAX_AGE: Duration = Duration::from_secs(60);
+/// Returns how long a result is used without a new scan, given how long its scan took.
+type MaxAge = fn(Duration) -> Duration;
 
 /// Name of the scan among the node's tasks.
 const TASK: &str = "mailbox census";
@@ -33,6 +30,10 @@ pub struct LargestMailboxes {
     pub largest: Vec<(MailboxKey, Usage)>,
     /// Number of mailboxes that the scan counted.
     pub counted: u64,
+    /// Number of attachments of which the store has a part, and the sum of those parts.
+    pub attachments: (u64, Usage),
+    /// How long the scan took.
+    took: Duration,
     /// End of the scan; `None` if none has ended yet.
     pub ended: Option<Millis>,
     /// Whether a scan is running.
@@ -45,18 +46,19 @@ pub struct LargestMailboxes {
 pub struct LargestScan {
     context: Arc<Context>,
     blobs: Arc<dyn Mailboxes>,
+    max_age: MaxAge,
     last: watch::Sender<Arc<LargestMailboxes>>,
 }
 
 impl LargestScan {
-    pub fn new(context: &Arc<Context>, blobs: Arc<dyn Mailboxes>) -> Arc<Self> {
-        Arc::new(Self { context: context.clone(), blobs, last: watch::channel(Arc::default()).0 })
+    pub fn new(context: &Arc<Context>, blobs: Arc<dyn Mailboxes>, max_age: MaxAge) -> Arc<Self> {
+        Arc::new(Self { context: context.clone(), blobs, max_age, last: watch::channel(Arc::default()).0 })
     }
 
     /// See [`MailboxService::largest`](crate::MailboxService::largest).
     pub async fn result(self: &Arc<Self>, anew: bool, timeout: Duration) -> Arc<LargestMailboxes> {
         let begins = self.last.send_if_modified(|last| {
-            let old = last.ended.is_none_or(|ended| time::now().since(ended) > MAX_AGE);
+            let old = last.ended.is_none_or(|ended| time::now().since(ended) >= (self.max_age)(last.took));
             let begins = !last.under_way && (anew || old);
             if begins {
                 *last = Arc::new(LargestMailboxes { under_way: true, ..LargestMailboxes::clone(last) });
@@ -86,27 +88,28 @@ impl LargestScan {
     }
 
     async fn scan_all(&self) -> Result<LargestMailboxes, StoreError> {
-        let mut largest = Vec::new();
-        let mut counted = 0;
+        let (mut found, started) = (LargestMailboxes::default(), Instant::now());
         let mut from = None::<UsageCursor>;
         loop {
             let begun = Instant::now();
             let part = self.blobs.usage_page(from).await?;
-            for (mailbox, held) in
-                part.mailboxes.into_iter().filter(|(key, held)| held.blobs > 0 && !key.is_attachment())
-            {
-                counted += 1;
-                largest.push((mailbox, held));
+            for (mailbox, held) in part.mailboxes.into_iter().filter(|(_, held)| held.blobs > 0) {
+                if mailbox.is_attachment() {
+                    found.attachments = (found.attachments.0 + 1, found.attachments.1 + held);
+                } else {
+                    found.counted += 1;
+                    found.largest.push((mailbox, held));
+                }
             }
-            keep_largest(&mut largest);
+            keep_largest(&mut found.largest);
             from = part.next;
             if from.is_none() {
                 break;
             }
-            tokio::time::sleep(begun.elapsed() * PAUSE_FACTOR).await;
+            self.context.cluster.rows.pace.rest(begun).await;
         }
-        largest.shrink_to_fit();
-        Ok(LargestMailboxes { largest, counted, ended: Some(time::now()), under_way: false, error: None })
+        found.largest.shrink_to_fit();
+        Ok(LargestMailboxes { ended: Some(time::now()), took: started.elapsed(), ..found })
     }
 }
 

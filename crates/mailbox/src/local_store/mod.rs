@@ -37,7 +37,7 @@ pub use lease::{Lease, LeaseGuard};
 pub use listing::LISTING;
 use listing::Listing;
 pub use metadata::{BlobHeader, DeviceHeader, Receipt};
-pub use moves::{MAX_MOVES, Moves};
+pub use moves::{MAX_MOVES, Moves, Target};
 pub use other_stores::store_in;
 use out_of_order::OutOfOrderBlobs;
 pub use sweep::{FIRST_SWEEP, SWEEP};
@@ -48,10 +48,12 @@ pub struct LocalStore {
     pub blobs: Arc<dyn Mailboxes>,
     /// Its records.
     pub records: Arc<dyn Records>,
-    /// Where an evacuation has moved blobs of this store.
+    /// Where in the cluster this node has moved blobs.
     pub moves: Moves,
     /// The sweeps of expired blobs.
     pub sweeps: Rounds,
+    /// The attempts to move blobs away until the store is below its threshold.
+    pub offloads: Rounds,
     /// The sweep holds the write lock while it has fallen behind, which makes new blobs wait.
     sweep_priority: tokio::sync::RwLock<()>,
     context: Arc<Context>,
@@ -85,6 +87,7 @@ impl LocalStore {
             blobs,
             moves: Moves::default(),
             sweeps: Rounds::default(),
+            offloads: Rounds::default(),
             sweep_priority: tokio::sync::RwLock::default(),
             context,
             records,

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 
-use crate::ClusterName;
 use crate::session::Attached;
 use waystation_cluster::proto::{MailAttached, MailBlob, MailPlace, PullRequest};
 use waystation_domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey, Stamp};
@@ -83,15 +82,6 @@ pub fn attached_from(MailAttached { header, body, follows }: MailAttached, place
     let body = if body.len() < SHORT_BYTES { Bytes::copy_from_slice(&body) } else { body };
     let blob = StoredBlob { position: position_from(place)?, header: Bytes::copy_from_slice(&header), body };
     Some(Attached { blob, follows: Stamp::new(follows)? })
-}
-
-/// Returns the federated cluster to which a blob was moved; `None` if it was moved within this cluster.
-pub fn destination_from(destination: &[u8]) -> Option<ClusterName> {
-    std::str::from_utf8(destination).ok().filter(|name| !name.is_empty()).map(|name| ClusterName(name.into()))
-}
-
-pub fn destination(cluster: &ClusterName) -> Bytes {
-    Bytes::copy_from_slice(cluster.0.as_bytes())
 }
 
 #[cfg(test)]

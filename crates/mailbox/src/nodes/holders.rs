@@ -44,6 +44,13 @@ impl Nodes {
             && self.store.absent_databases().is_empty()
     }
 
+    /// Whether a store has a live node, or is down and may return with its blobs.
+    pub fn is_expected(&self, store: &StoreId) -> bool {
+        self.node_of(store).is_some()
+            || self.expected.lock().contains(store.as_str())
+            || self.store.absent_databases().contains(store)
+    }
+
     /// Finds the other stores of this cluster that have blobs for a new session, so that their blobs can be merged in
     /// order with those of this node's store. Nodes that do not answer in time announce their blobs later.
     pub async fn find_holders(self: &Arc<Self>, session: &Arc<Session>) {

@@ -1,5 +1,5 @@
-//! Mailboxes across nodes: blobs stay in the store of the node that received them, and their recipients
-//! may connect to any node.
+//! Mailboxes across nodes: blobs stay in the store of the node that received them until that fills up, and their
+//! recipients may connect to any node.
 //!
 //! A node with a session of a mailbox lists its subscription in the [index](waystation_cluster::index), and then asks the
 //! nodes that are listed for blobs of it. A node that stores a blob lists that, and then notifies the subscribers. So

@@ -1,7 +1,7 @@
 //! Serves requests for pages of a mailbox, which come from other nodes and from federated clusters.
 //!
-//! A request for another store of this cluster is forwarded to a node of that store. Each page also says where an
-//! evacuation has recently moved blobs of the mailbox, so that the reader can follow them.
+//! A request for another store of this cluster is forwarded to a node of that store. Each page also says where in the
+//! cluster earlier blobs of the mailbox have moved, so that the reader can deliver them first.
 
 use std::time::Duration;
 
@@ -52,7 +52,7 @@ impl Nodes {
         };
         span::read(timer, &page.blobs);
         let moved_to = match request.at.is_empty() {
-            true => self.moves_of(mailbox).await,
+            true => self.moves_of(mailbox).await?,
             false => self.store.moves.recent(&mailbox),
         };
         Ok(PullPage {
@@ -64,14 +64,20 @@ impl Nodes {
         })
     }
 
-    /// Returns the stores to which blobs of a mailbox have recently moved from this node's store. Call this after
-    /// reading the page.
+    /// Returns the stores to which blobs of a mailbox have moved from this node's store, unless these are gone for good.
+    /// Call this after reading the page.
     ///
     /// When all nodes of a shared database are draining, any one of them may be evacuating it, and only that node knows
-    /// the moves. So the other draining nodes are asked too.
-    pub async fn moves_of(&self, mailbox: MailboxKey) -> Vec<MailMove> {
+    /// how it converts the timestamps. So the other draining nodes are asked too.
+    pub async fn moves_of(&self, mailbox: MailboxKey) -> Result<Vec<MailMove>, StoreError> {
         let cluster = &self.context.cluster;
-        let mut moves = self.store.moves.recent(&mailbox);
+        if cluster.nodes().other_stores().next().is_none() && self.sees_all_stores() {
+            return Ok(Vec::new());
+        }
+        let earlier = self.store.earlier_moves(mailbox).await?;
+        let has_moved =
+            self.context.is_draining() || (!earlier.is_empty() && self.store.moves.targets.contains_key(&mailbox));
+        let mut moves = if has_moved { self.store.moves.recent(&mailbox) } else { Vec::new() };
         if self.context.is_draining() && cluster.is_one_database_of_several_stores() {
             // Ask for a position that does not exist. The reply then has the node's moves but no blobs, and the node
             // does not ask the others in turn.
@@ -83,7 +89,11 @@ impl Nodes {
                 draining.map(|node| cluster.links.pull(&node.run, request.clone(), SIBLING_TIMEOUT)).collect();
             moves.extend(join_all(asked).await.into_iter().flatten().flat_map(|page| page.moved_to));
         }
-        moves
+        // Another node of a shared store may be moving blobs right now.
+        let is_settled = !cluster.is_store_shared();
+        moves.extend(earlier.iter().map(|(store, _)| MailMove { store: store.to_string(), shift_ms: 0, is_settled }));
+        moves.retain(|moved| moved.store.parse().is_ok_and(|store| self.is_expected(&store)));
+        Ok(moves)
     }
 
     async fn read_page(&self, mailbox: MailboxKey, request: &PullRequest) -> Result<Page, StoreError> {

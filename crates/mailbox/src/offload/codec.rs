@@ -36,6 +36,7 @@ pub fn encode(blob: &TransferBlob, hops: u8, at: Moment) -> MailMoving {
         offered: false,
         source_used: 0,
         source_max: 0,
+        earlier: Vec::new(),
     };
     moving.sha256 = Bytes::copy_from_slice(&sum(&moving));
     moving

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::Offload;
 use crate::ClusterName;
+use crate::local_store::Target;
 use crate::nodes::convert;
 use waystation_cluster::index::Topic;
 use waystation_cluster::proto::MailEntry;
@@ -22,18 +23,19 @@ impl Offload {
     pub async fn forwarding_entries(&self, after: Option<&MailEntry>) -> Result<Vec<MailEntry>, StoreError> {
         let after = after.and_then(decode).map(|(mailbox, message, _)| (mailbox, message));
         let page = self.store.blobs.forwarding_entries(None, after, MAX_MESSAGES, self.context.moment()).await?;
-        let encode = |(mailbox, entry): (_, ForwardingEntry)| MailEntry {
-            there: Bytes::copy_from_slice(&entry.id.to_bytes()),
-            ack_pending: entry.ack_pending,
-            destination: entry.destination,
-            ..encode(mailbox, entry.id.message(), entry.expires)
+        // A store of this cluster is not named, because the entries that readers need go with the blobs.
+        let encode = |(mailbox, mut entry): (_, ForwardingEntry)| {
+            if Target::cluster_in(&entry.destination).is_none() {
+                entry.destination.clear();
+            }
+            encode_forwarded(mailbox, entry)
         };
         Ok(page.into_iter().map(encode).collect())
     }
 
     /// See [`MailboxService::blobs_moved_to`](crate::MailboxService::blobs_moved_to).
     pub async fn blobs_moved_to(&self, cluster: &ClusterName) -> Result<u64, StoreError> {
-        let destination = convert::destination(cluster);
+        let destination = Target::Cluster(cluster.clone()).encode();
         let mut count = 0;
         let mut page = Vec::new();
         loop {
@@ -74,6 +76,12 @@ impl Offload {
         }
         Ok(())
     }
+}
+
+pub(super) fn encode_forwarded(mailbox: MailboxKey, entry: ForwardingEntry) -> MailEntry {
+    let ForwardingEntry { expires, id, ack_pending, destination } = entry;
+    let there = Bytes::copy_from_slice(&id.to_bytes());
+    MailEntry { there, ack_pending, destination, ..encode(mailbox, id.message(), expires) }
 }
 
 fn encode(mailbox: MailboxKey, message: MessageKey, expires: Millis) -> MailEntry {

@@ -9,14 +9,14 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::journal::JournalEntry;
-use crate::ClusterName;
+use crate::local_store::Target;
 
 /// Time without an answer after which a target counts as slow, and further blobs go to others meanwhile.
 const SLOW_AFTER: Duration = Duration::from_secs(3);
 
 /// Unanswered offers: target and start time, by the key of the journal entry.
 #[derive(Debug, Default)]
-pub struct InFlight(Mutex<HashMap<Bytes, (ClusterName, Instant)>>);
+pub struct InFlight(Mutex<HashMap<Bytes, (Target, Instant)>>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TargetLoad {
@@ -52,7 +52,7 @@ impl InFlight {
     }
 
     /// Returns the load of a target that may have at most `most` unanswered offers.
-    pub fn load_of(&self, target: &ClusterName, most: usize, now: Instant) -> TargetLoad {
+    pub fn load_of(&self, target: &Target, most: usize, now: Instant) -> TargetLoad {
         let in_flight = self.0.lock();
         let of_target = in_flight.values().filter(|(of, _)| of == target);
         if of_target.clone().any(|(_, since)| now.duration_since(*since) >= SLOW_AFTER) {
@@ -80,7 +80,7 @@ mod tests {
     #[test]
     fn a_target_gets_no_offer_while_it_has_too_many_in_flight_or_is_slow() {
         let (in_flight, now) = (Arc::new(InFlight::default()), Instant::now());
-        let (a, b) = (ClusterName("a".into()), ClusterName("b".into()));
+        let (a, b) = (Target::Cluster(crate::ClusterName("a".into())), Target::Cluster(crate::ClusterName("b".into())));
         let entry = || JournalEntry::new(a.clone(), Vec::new());
         assert_eq!((in_flight.load_of(&a, 2, now), in_flight.next_slow(now)), (TargetLoad::Free, None));
         let first = in_flight.begin(&entry(), now).unwrap();
@@ -106,7 +106,7 @@ mod tests {
     #[test]
     fn an_offer_is_in_flight_only_once() {
         let (in_flight, now) = (Arc::new(InFlight::default()), Instant::now());
-        let entry = JournalEntry::new(ClusterName("a".into()), Vec::new());
+        let entry = JournalEntry::new(Target::Cluster(crate::ClusterName("a".into())), Vec::new());
         let guard = in_flight.begin(&entry, now).unwrap();
         assert!(in_flight.begin(&entry, now).is_none() && in_flight.has(&entry));
         drop(guard);

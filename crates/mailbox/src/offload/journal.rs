@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::ClusterName;
+use crate::local_store::Target;
 use waystation_domain::mailbox::{BlobId, MailboxKey, MessageKey};
 use waystation_platform::time;
-use waystation_store::{Record, RecordKind, Records, StoreError};
+use waystation_store::{Record, RecordKind, Records, StoreError, TransferBlob};
 
 const PREFIX: &[u8] = RecordKind::Offer.prefix().as_bytes();
 
@@ -22,24 +22,29 @@ const ITEM_BYTES: usize = 48;
 /// An offered blob.
 pub type Item = (MailboxKey, BlobId);
 
+pub fn item(blob: &TransferBlob) -> Item {
+    (blob.mailbox, blob.position.id)
+}
+
 /// A journal entry: blobs that are offered to one target.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JournalEntry {
     pub key: Bytes,
-    pub target: ClusterName,
+    pub target: Target,
     pub items: Vec<Item>,
 }
 
 impl JournalEntry {
-    pub fn new(target: ClusterName, items: Vec<Item>) -> Self {
+    pub fn new(target: Target, items: Vec<Item>) -> Self {
         let key = [PREFIX, hex::encode(rand::random::<[u8; 16]>()).as_bytes()].concat().into();
         Self { key, target, items }
     }
 
     fn encode(&self) -> Bytes {
-        let mut out = BytesMut::with_capacity(2 + self.target.0.len() + self.items.len() * ITEM_BYTES);
-        out.put_u16(u16::try_from(self.target.0.len()).unwrap_or(u16::MAX));
-        out.put_slice(self.target.0.as_bytes());
+        let target = self.target.encode();
+        let mut out = BytesMut::with_capacity(2 + target.len() + self.items.len() * ITEM_BYTES);
+        out.put_u16(u16::try_from(target.len()).unwrap_or(u16::MAX));
+        out.put_slice(&target);
         for (mailbox, id) in &self.items {
             out.put_slice(&mailbox.0);
             out.put_slice(&id.to_bytes());
@@ -52,7 +57,7 @@ impl JournalEntry {
         if value.len() < length {
             return None;
         }
-        let target = ClusterName(std::str::from_utf8(&value.split_to(length)).ok()?.into());
+        let target = Target::decode(&value.split_to(length))?;
         let items = value.chunks_exact(ITEM_BYTES).filter_map(|item| {
             let (mailbox, id) = item.split_first_chunk::<32>()?;
             Some((MailboxKey(*mailbox), BlobId::from_bytes(id.try_into().ok()?)?))
@@ -66,11 +71,6 @@ impl JournalEntry {
 pub struct Offered(HashSet<(MailboxKey, MessageKey)>);
 
 impl Offered {
-    /// Returns the messages of these entries.
-    pub fn by(entries: impl IntoIterator<Item = JournalEntry>) -> Self {
-        Self(entries.into_iter().flat_map(|entry| entry.items).map(|(mailbox, id)| (mailbox, id.message())).collect())
-    }
-
     pub fn contains(&self, mailbox: MailboxKey, message: MessageKey) -> bool {
         self.0.contains(&(mailbox, message))
     }
@@ -88,7 +88,8 @@ impl Journal {
 
     /// Reads which messages are offered now.
     pub async fn offered(&self) -> Result<Offered, StoreError> {
-        Ok(Offered::by(self.entries().await?))
+        let items = self.entries().await?.into_iter().flat_map(|entry| entry.items);
+        Ok(Offered(items.map(|(mailbox, id)| (mailbox, id.message())).collect()))
     }
 
     /// Reads all entries. The journal has a few for each target.
@@ -124,7 +125,10 @@ mod tests {
     #[test]
     fn an_entry_is_decoded_as_it_was_encoded() {
         let id = BlobId::new(Stamp::new(5).unwrap(), MessageKey::of("s", "r", "m"));
-        let entry = JournalEntry::new(ClusterName("http://eu:1".into()), vec![(MailboxKey::blobs("r"), id); 3]);
+        let entry = JournalEntry::new(
+            Target::Cluster(crate::ClusterName("http://eu:1".into())),
+            vec![(MailboxKey::blobs("r"), id); 3],
+        );
         assert_eq!(JournalEntry::decode(entry.key.clone(), entry.encode()), Some(entry.clone()));
         assert_eq!(JournalEntry::decode(entry.key.clone(), entry.encode().slice(..5)), None);
     }

@@ -1,9 +1,15 @@
-//! Offload: moves blobs to federated clusters (*targets*) when this node's storage fills, and accepts blobs from them.
+//! Moves blobs to other stores (*targets*) when this node's store fills up or is evacuated, and accepts blobs from them.
 //!
-//! The oldest blobs go first, a few batches at a time, to the target with the most room. The next target gets those
-//! that it refuses. Unless an operator requests it, no blob goes to a target that would not stay clearly emptier than
-//! this node: two equally full clusters would only swap blobs. A target reports the sum of its stores, so the store
-//! that gets a blob checks this again for itself.
+//! Blobs go where there is room, the oldest first:
+//!
+//! 1. to the other stores of this cluster, its *neighbours*, as long as these stay below their threshold;
+//! 2. to federated clusters, a few batches at a time, beginning with the one that has the most room;
+//! 3. to the neighbours again, whose last tenth is used last. Only a node that is getting new blobs goes so far, or the
+//!    neighbours would pass blobs on among themselves.
+//!
+//! Unless an operator requests it, no blob goes to a target that would not stay clearly emptier than this node: two
+//! equally full stores would only swap blobs. A cluster reports the sum of its stores, and several nodes may choose the
+//! same neighbour, so the store that gets a blob checks this again for itself.
 //!
 //! Before a batch is sent, a durable journal entry records which blobs are offered to which target. The target stores
 //! them durably before it confirms. Then this node deletes them, in one write with the record of where they are now. If
@@ -11,10 +17,10 @@
 //! target again, which recognizes those it has, and messages that were acknowledged meanwhile are acknowledged there.
 //! So no blob is lost, and none is stored twice for longer than the recovery takes.
 //!
-//! A blob moves once: blobs from a federated cluster are offered again only by a node that is being evacuated. Nor does
-//! it move to two stores: such a node offers nothing while it hands blobs over to its cluster, and keeps those that it
-//! has offered, unless their target cannot be reached. While a blob is offered, this node refuses other copies of its
-//! message: otherwise two clusters that offer each other copies would each delete their own.
+//! Except in an evacuation, a blob crosses between clusters only once, and never returns to a store that it has left.
+//! Nor does it move to two stores: it waits for the outcome of its offer, unless its node is evacuated and the target is
+//! down. While a blob is offered, this node refuses other copies of its message: otherwise two stores that offer each
+//! other copies would each delete their own.
 //!
 //! Of the nodes that share a store, only the holder of a lease makes and recovers offers. No blob moves between two of
 //! them: the receiver would say that it has the blob, and the sender would delete the only copy.
@@ -26,16 +32,17 @@
 //! | `targets` | what each target refused or was offered lately |
 //! | `send` | sends a batch to a target and handles its answers |
 //! | `in_flight` | offers without an answer, and the load of each target |
-//! | `select` | selects the next blobs and their target |
+//! | `select` | selects the next blobs for federated clusters |
 //! | `unmovable` | blobs that no target accepts, which runs skip |
-//! | `run` | moves blobs until usage is below the threshold |
+//! | `run` | moves blobs to federated clusters until usage is below a goal |
+//! | `neighbours` | moves blobs to the other stores of this cluster |
 //! | `reconcile` | background loops that recover offers and exchange acknowledgments with each target at its own pace |
 //! | `recover` | recovers offers whose answer was lost |
 //! | `evacuate` | moves all blobs away from a node that is being removed |
 //! | `entries` | reads and imports the tombstones and forwarding entries of such a node |
 //! | `move_in` | moves all blobs from the store that this node had before into its present one |
-//! | `place` | passes offered blobs on to the stores of this cluster that have room |
-//! | `receive` | accepts blobs from federated clusters, and from evacuated nodes of this cluster |
+//! | `place` | the rule that chooses a store of this cluster; passes offered blobs on by it |
+//! | `receive` | accepts blobs from federated clusters, and from other nodes of this one |
 //! | `existing_copies` | finds copies of offered blobs on other nodes of this cluster |
 //! | `span` | trace spans of blobs that move |
 
@@ -46,6 +53,7 @@ mod existing_copies;
 mod in_flight;
 mod journal;
 mod move_in;
+mod neighbours;
 mod place;
 mod receive;
 mod reconcile;
@@ -61,6 +69,7 @@ mod unmovable;
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -73,15 +82,15 @@ use super::local_store::{Lease, LocalStore};
 use super::nodes::{ClockOffset, Nodes};
 use super::parts::Parts;
 use super::purges::Purges;
-use waystation_cluster::proto::MailMoving;
 use waystation_config::FederationConfig;
-use waystation_domain::ids::StoreId;
+use waystation_domain::ids::{NodeRun, StoreId};
 use waystation_domain::mailbox::MailboxKey;
 use waystation_domain::offload::StorageCapacity;
-use waystation_store::{Moment, Records, StoreError, TransferBlob};
+use waystation_store::{Records, StoreError};
 
 use in_flight::InFlight;
 use journal::Journal;
+use neighbours::{Fill, Purpose};
 pub use run::{Goal, Progress};
 use targets::Targets;
 use unmovable::Unmovable;
@@ -89,22 +98,24 @@ use unmovable::Unmovable;
 /// The client and the device id of each device mailbox.
 type Devices = HashMap<MailboxKey, (String, String)>;
 
+/// Returns the storage use that a node of this cluster has gossiped, if any.
+pub type GossipedCapacity = Box<dyn Fn(&NodeRun) -> Option<StorageCapacity> + Send + Sync>;
+
 #[derive(Debug, Clone, Copy)]
 struct Settings {
     /// Part of the storage quota above which this node moves blobs away.
     threshold: f64,
-    /// Part of the storage quota above which this node accepts no blobs.
-    refuse: f64,
-    /// Interval of the reconciliation with targets, and the maximum interval between checks of the threshold.
+    /// Part of the storage quota above which this node accepts no blobs of other clusters; `None` without federation.
+    refuse: Option<f64>,
+    /// Interval of the reconciliation with targets.
     interval: Duration,
 }
 
-/// Maximum interval between checks of the threshold.
+/// Interval between checks of the threshold, unless a new blob needs room sooner.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Interval of the reconciliation on a node without offload, which may still have records of blobs moved by an
-/// evacuation.
-const RECONCILE_INTERVAL: Duration = Duration::from_secs(60);
+/// Interval between checks of the threshold while another node of this store is moving blobs away.
+const SIBLING_WAIT: Duration = Duration::from_millis(250);
 
 /// Moves blobs to other stores, and accepts blobs from them.
 pub struct Offload {
@@ -114,11 +125,15 @@ pub struct Offload {
     purges: Arc<Purges>,
     acks: Arc<Acks>,
     delivery: Arc<Delivery>,
-    /// `None`: this node neither moves blobs to federated clusters nor accepts any.
-    settings: Option<Settings>,
+    settings: Settings,
+    gossiped: GossipedCapacity,
+    /// See [`MailboxService::staying_nodes`](crate::MailboxService::staying_nodes).
+    pub staying: AtomicU64,
     journal: Journal,
     targets: Mutex<Targets>,
+    /// The oldest blobs that federated clusters do not accept, and the same for the neighbours.
     unmovable: Mutex<Unmovable>,
+    passed: Mutex<Unmovable>,
     in_flight: Arc<InFlight>,
     /// The clock offset of each store of this cluster to which blobs were evacuated.
     clocks: Mutex<HashMap<StoreId, ClockOffset>>,
@@ -135,7 +150,12 @@ pub struct Offload {
 }
 
 impl Offload {
-    pub fn new(config: &FederationConfig, records: Arc<dyn Records>, parts: &Parts) -> Arc<Self> {
+    pub fn new(
+        config: &FederationConfig,
+        records: Arc<dyn Records>,
+        parts: &Parts,
+        gossiped: GossipedCapacity,
+    ) -> Arc<Self> {
         let Parts { context, store, nodes, purges, acks, delivery, .. } = parts.clone();
         Arc::new(Self {
             lease: Lease::new("offload", &context, &records),
@@ -145,14 +165,17 @@ impl Offload {
             purges,
             acks,
             delivery,
-            settings: config.enabled.then_some(Settings {
+            settings: Settings {
                 threshold: config.offload_threshold,
-                refuse: config.offload_refuse,
+                refuse: config.enabled.then_some(config.offload_refuse),
                 interval: config.capacity_interval,
-            }),
+            },
+            gossiped,
+            staying: AtomicU64::default(),
             journal: Journal::new(records),
             targets: Mutex::default(),
             unmovable: Mutex::default(),
+            passed: Mutex::default(),
             in_flight: Arc::default(),
             clocks: Mutex::default(),
             permit: Arc::new(Semaphore::new(1)),
@@ -164,57 +187,70 @@ impl Offload {
 
     /// Starts the tasks that move blobs above the threshold and reconcile offers. They run until the node stops.
     pub fn start(self: &Arc<Self>) {
-        if let Some(settings) = self.settings {
-            let this = self.clone();
-            self.context.run("offload", async move { this.keep_below(settings).await });
-        }
-        self.start_reconciling(self.settings.map_or(RECONCILE_INTERVAL, |settings| settings.interval));
+        let this = self.clone();
+        self.context.run("offload", async move { this.keep_below().await });
+        self.start_reconciling(self.settings.interval);
     }
 
     /// Wakes the reconciliation, for example because a link to a federated cluster is new.
     pub fn reconcile_soon(&self) {
-        self.recover_now.notify_one();
+        self.recover_soon();
         self.exchange_now.notify_one();
     }
 
-    async fn keep_below(self: &Arc<Self>, settings: Settings) {
+    /// Wakes only the recovery of offers, which costs little if none is open.
+    pub fn recover_soon(&self) {
+        self.recover_now.notify_one();
+    }
+
+    async fn keep_below(self: &Arc<Self>) {
+        let (rounds, mut stored) = (&self.store.offloads, 0);
         loop {
-            // The node's load report keeps this metric current, which spares a database a statement each second.
+            let is_requested = tokio::select! {
+                is_requested = rounds.next(Duration::MAX) => is_requested,
+                () = waystation_platform::time::next_tick(CHECK_INTERVAL) => false,
+            };
+            // The node's load report keeps this metric current, which spares the store a read each second.
             let used = self.context.metrics.mailbox.bytes.get().max(0).unsigned_abs();
             let reported = StorageCapacity { used, max: self.context.quota().total_bytes };
-            let here = if self.context.cluster.is_store_shared() { Ok(reported) } else { self.capacity().await };
-            match here {
-                Ok(here) if here.bytes_above(settings.threshold) > 0 && !self.context.is_draining() => {
-                    if let Err(error) = self.run_unless_leased(Goal::Below(settings.threshold)).await {
-                        self.context.loop_failed("offload", "offload", &error);
-                    }
-                }
-                Ok(_) => {}
-                Err(error) => self.context.store_failed("offload", &error),
+            let stored_before = std::mem::replace(&mut stored, self.context.metrics.mailbox.stored.get());
+            let is_growing = is_requested || stored > stored_before;
+            if is_requested || reported.bytes_above(self.settings.threshold) > 0 {
+                let failed = |error: &StoreError| self.context.loop_failed("offload", "offload", error);
+                rounds.run(async { self.relieve(is_growing).await.inspect_err(failed) }).await;
             }
-            waystation_platform::time::next_tick(CHECK_INTERVAL.min(settings.interval)).await;
         }
     }
 
-    /// Begins no run if another node of the store has one.
-    async fn run_unless_leased(self: &Arc<Self>, goal: Goal) -> Result<(), StoreError> {
-        let Some(_lease) = self.lease.try_acquire().await? else { return Ok(()) };
-        self.run(goal, &mut |_| {}).await.map(drop)
+    /// Moves blobs away until the store is below its threshold, or no target has room.
+    async fn relieve(self: &Arc<Self>, is_growing: bool) -> Result<(), StoreError> {
+        let rebalances = self.context.terms.load().rebalances && !self.nodes.other_stores().is_empty();
+        let (threshold, is_federated) = (self.settings.threshold, self.settings.refuse.is_some());
+        let _lease = loop {
+            let has_targets = (rebalances || is_federated) && !self.context.is_draining();
+            if !has_targets || self.capacity().await?.bytes_above(threshold) == 0 {
+                return Ok(());
+            }
+            match self.lease.try_acquire().await? {
+                Some(lease) => break lease,
+                None => tokio::time::sleep(SIBLING_WAIT).await,
+            }
+        };
+        if rebalances && (is_federated || !is_growing) {
+            self.move_to_neighbours(Purpose::Rebalance, Fill::Threshold, &mut |_| {}).await?;
+        }
+        if is_federated {
+            self.run(Goal::Below(threshold), &mut |_| {}).await?;
+        }
+        if rebalances && is_growing {
+            self.move_to_neighbours(Purpose::Rebalance, Fill::Whole, &mut |_| {}).await?;
+        }
+        Ok(())
     }
 
-    /// Encodes a blob for a transfer from this node's store.
-    fn encode(&self, blob: &TransferBlob, hops: u8, devices: &Devices, at: Moment) -> MailMoving {
-        let cluster = &self.context.cluster;
-        // Stores on the disks of two clusters may have the same id.
-        let shared_store = if cluster.is_store_shared() { cluster.store.to_string() } else { String::new() };
-        let (client_id, device_id) = devices.get(&blob.mailbox).cloned().unwrap_or_default();
-        let leaving = self.context.is_draining();
-        MailMoving { shared_store, client_id, device_id, leaving, ..codec::encode(blob, hops, at) }
-    }
-
-    /// Part of the storage quota above which this node moves blobs away; `None` without offload.
+    /// Part of the storage quota above which this node moves blobs to federated clusters; `None` without federation.
     pub fn threshold(&self) -> Option<f64> {
-        Some(self.settings?.threshold)
+        self.settings.refuse.map(|_| self.settings.threshold)
     }
 
     async fn capacity(&self) -> Result<StorageCapacity, StoreError> {

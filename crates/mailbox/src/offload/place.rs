@@ -1,31 +1,59 @@
-//! Distributes the blobs that a federated cluster offers among the stores of this cluster.
+//! The rule by which blobs are placed among the stores of this cluster, and its use for the offers of other clusters.
 //!
 //! A cluster advertises the free space of all its stores together, but an offer arrives at a single node. That node
 //! keeps blobs only while its store stays below the offload threshold, since further blobs would just force it to
-//! offload its own. It passes the rest on to the emptiest other stores.
-
-use std::time::Duration;
+//! move its own. It passes the rest on.
 
 use futures::future::join_all;
 
 use super::Offload;
 use super::receive::Origin;
+use super::send::STORE_TIMEOUT;
 use crate::nodes::NODE_TIMEOUT;
 use waystation_cluster::proto::{MailCopies, MailMoveOutcome, MailMoved, MailMoving, MailRoom, frame::Body, reply};
-use waystation_domain::ids::NodeRun;
+use waystation_domain::fair_share;
+use waystation_domain::ids::StoreId;
 use waystation_domain::mailbox::charge;
+use waystation_domain::offload::StorageCapacity;
 use waystation_store::StoreError;
 
-/// Timeout for another node to store blobs. It is shorter than the offering cluster's timeout for the whole offer.
-const STORE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// A store that accepts blobs of other clusters.
-struct Candidate {
-    /// The node through which the store is reached, or `None` for this node.
-    node: Option<NodeRun>,
-    room: MailRoom,
+/// A store of this cluster that accepts blobs.
+#[derive(Debug)]
+pub struct Candidate {
+    pub store: StoreId,
+    pub room: MailRoom,
     /// The indices of the blobs that are assigned to the store in the current round.
-    share: Vec<usize>,
+    pub share: Vec<usize>,
+}
+
+impl Candidate {
+    pub fn new(store: StoreId, room: MailRoom) -> Self {
+        Self { store, room, share: Vec::new() }
+    }
+
+    pub fn capacity(&self) -> StorageCapacity {
+        StorageCapacity { used: self.room.used, max: self.room.max }
+    }
+
+    pub fn assign(&mut self, index: usize, bytes: u64) {
+        self.room.used += bytes;
+        self.share.push(index);
+    }
+}
+
+/// Chooses the store for a blob of `bytes`, among those that would stay within their limit. Stores that would stay
+/// below their threshold come first, and those that would use their last tenth come last. Among equals, the `preferred`
+/// store wins, and otherwise the emptiest.
+pub fn choose<'a>(
+    candidates: impl Iterator<Item = &'a mut Candidate>,
+    bytes: u64,
+    preferred: Option<&StoreId>,
+) -> Option<&'a mut Candidate> {
+    candidates.filter(|to| to.room.used.saturating_add(bytes) <= to.room.limit).min_by_key(|to| {
+        let (used, MailRoom { max, threshold, .. }) = (to.room.used + bytes, to.room);
+        let fill_level = (u128::from(used) << 64) / u128::from(max.max(1));
+        (used > fair_share::ceiling(max, max), used > threshold, Some(&to.store) != preferred, fill_level)
+    })
 }
 
 impl Offload {
@@ -41,8 +69,8 @@ impl Offload {
         let mut candidates = self.candidates().await;
         // A store may refuse blobs although it reported room, for example because its disk is full. Such a store is
         // left out of the following rounds, so the loop ends.
-        while assign(&mut candidates, &blobs, &answers) {
-            let stored = candidates.iter().map(|to| self.store_at(to.node.as_ref(), pick(&blobs, &to.share)));
+        while assign(&mut candidates, &cluster.store, &blobs, &answers) {
+            let stored = candidates.iter().map(|to| self.store_at(&to.store, pick(&blobs, &to.share)));
             let stored = join_all(stored).await;
             for (candidate, outcomes) in candidates.iter().zip(stored) {
                 for (index, answer) in candidate.share.iter().zip(outcomes) {
@@ -55,48 +83,60 @@ impl Offload {
         // No store has room for the remaining blobs. This node's store still gets them, because it must confirm
         // messages that this cluster already has. It refuses the others.
         let rest: Vec<_> = (0..blobs.len()).filter(|index| answers[*index].is_none()).collect();
-        let mut rest = self.store_at(None, pick(&blobs, &rest)).await.into_iter();
+        let mut rest = self.store_at(&cluster.store, pick(&blobs, &rest)).await.into_iter();
         answers.into_iter().map_while(|answer| answer.or_else(|| rest.next())).collect()
     }
 
-    /// Stores blobs from another node of this cluster, which is being evacuated or is passing on an offer. The blobs
+    /// Stores blobs from another node of this cluster, which moves its own or is passing on an offer. The blobs
     /// are not passed on again.
     pub async fn receive_from_node(&self, blobs: Vec<MailMoving>) -> Vec<MailMoved> {
         let from = if blobs.iter().any(|blob| blob.offered) { Origin::Cluster } else { Origin::Node };
         self.receive(blobs, from).await
     }
 
-    /// Returns how full this node's store is; `None` if it accepts no blobs of other clusters.
+    /// Returns how full this node's store is; `None` if it accepts no blobs.
     pub(super) async fn room(&self) -> Result<Option<MailRoom>, StoreError> {
-        let is_open = self.context.accepts_blobs() && !self.context.is_draining();
-        let Some(settings) = self.settings.filter(|_| is_open) else { return Ok(None) };
-        let here = self.capacity().await?;
-        let [threshold, limit] = [settings.threshold, settings.refuse].map(|part| (here.max as f64 * part) as u64);
-        Ok(Some(MailRoom { used: here.used, max: here.max, threshold, limit }))
-    }
-
-    /// Returns the stores that accept offered blobs: first this node's store, then the others, emptiest first.
-    async fn candidates(&self) -> Vec<Candidate> {
-        let question = Body::MailCopies(MailCopies::default());
-        let (here, others) = tokio::join!(self.room(), self.context.cluster.ask_stores(&question, NODE_TIMEOUT));
-        let here = here.inspect_err(|error| self.context.store_failed("import", error)).ok().flatten();
-        let others = others.into_iter().filter_map(|(store, answer)| match answer {
-            Ok(reply::Body::MailStandings(answer)) => Some((Some(self.nodes.node_of(&store)?), answer.room?)),
-            _ => None,
-        });
-        let mut all: Vec<_> = others.chain(here.map(|room| (None, room))).collect();
-        all.sort_by_key(|(node, room)| (node.is_some(), fill_level(room)));
-        all.into_iter().map(|(node, room)| Candidate { node, room, share: Vec::new() }).collect()
-    }
-
-    /// Stores blobs at another node, or at this node if `node` is `None`. Returns an outcome for each blob.
-    async fn store_at(&self, node: Option<&NodeRun>, blobs: Vec<MailMoving>) -> Vec<MailMoved> {
-        if blobs.is_empty() {
-            return Vec::new();
+        if !self.context.accepts_blobs() || self.context.is_draining() {
+            return Ok(None);
         }
-        let Some(node) = node else { return self.receive(blobs, Origin::Cluster).await };
+        let StorageCapacity { used, max } = self.capacity().await?;
+        let max = self.store.blobs.spare_bytes().map_or(max, |spare| max.min(used + spare));
+        Ok(Some(self.room_in(StorageCapacity { used, max })))
+    }
+
+    /// Returns the room of a store that has the settings of this node.
+    pub(super) fn room_in(&self, StorageCapacity { used, max }: StorageCapacity) -> MailRoom {
+        let parts = [self.settings.threshold, self.settings.refuse.unwrap_or(0.0)];
+        let [threshold, limit] = parts.map(|part| (max as f64 * part) as u64);
+        MailRoom { used, max, threshold, limit }
+    }
+
+    /// Asks the node of another store how full that is. The inner `None` means that it has answered without telling.
+    pub(super) async fn room_at(&self, store: &StoreId) -> Option<Option<MailRoom>> {
+        let (node, question) = (self.nodes.node_of(store)?, Body::MailCopies(MailCopies::default()));
+        match self.context.cluster.links.ask(&node, question, NODE_TIMEOUT).await.ok()? {
+            reply::Body::MailStandings(answer) => Some(answer.room),
+            _ => None,
+        }
+    }
+
+    /// Returns the stores that accept blobs and tell their room.
+    pub(super) async fn candidates(&self) -> Vec<Candidate> {
+        let ask = async |(store, _)| Some(Candidate::new(StoreId::clone(&store), self.room_at(&store).await??));
+        let (here, others) = tokio::join!(self.room(), join_all(self.nodes.other_stores().into_iter().map(ask)));
+        let here = here.inspect_err(|error| self.context.store_failed("import", error)).ok().flatten();
+        let here = here.map(|room| Candidate::new(self.context.cluster.store.clone(), room));
+        others.into_iter().flatten().chain(here).collect()
+    }
+
+    /// Stores offered blobs in a store of this cluster. Returns an outcome for each blob, or none if it has no live node.
+    async fn store_at(&self, store: &StoreId, blobs: Vec<MailMoving>) -> Vec<MailMoved> {
+        let Some(node) = self.nodes.node_of(store).filter(|_| !blobs.is_empty()) else { return Vec::new() };
+        if *store == self.context.cluster.store {
+            return self.receive(blobs, Origin::Cluster).await;
+        }
         let passed = blobs.iter().map(|blob| MailMoving { offered: true, ..blob.clone() }).collect();
-        match self.context.cluster.links.move_to(node, passed, STORE_TIMEOUT).await {
+        match self.context.cluster.links.move_to(&node, passed, STORE_TIMEOUT).await {
             Ok(answers) if answers.len() == blobs.len() => answers,
             answer => {
                 tracing::debug!(node = %node.node, error = ?answer.err(), "could not pass offered blobs on to a node");
@@ -110,24 +150,17 @@ impl Offload {
     }
 }
 
-/// Assigns each blob that has no answer yet to the first store that would stay below its offload threshold, or else to
-/// the emptiest store that would stay within its limit. Returns false if no blob could be assigned.
-fn assign(candidates: &mut [Candidate], blobs: &[MailMoving], answers: &[Option<MailMoved>]) -> bool {
+/// Assigns each blob that has no answer yet to a store. Returns false if no blob could be assigned.
+fn assign(candidates: &mut [Candidate], own: &StoreId, blobs: &[MailMoving], answers: &[Option<MailMoved>]) -> bool {
     candidates.iter_mut().for_each(|candidate| candidate.share.clear());
     for (index, blob) in blobs.iter().enumerate().filter(|(index, _)| answers[*index].is_none()) {
-        let after = |room: &MailRoom| room.used.saturating_add(charge(blob.body.len()));
-        let fitting = candidates.iter_mut().filter(|to| after(&to.room) <= to.room.limit);
-        if let Some(to) = fitting.min_by_key(|to| (after(&to.room) > to.room.threshold).then(|| fill_level(&to.room))) {
-            to.room.used = after(&to.room);
-            to.share.push(index);
+        let bytes = charge(blob.body.len());
+        let has_room = candidates.iter().any(|to| to.store == *own && to.room.used + bytes <= to.room.threshold);
+        if let Some(to) = choose(candidates.iter_mut(), bytes, has_room.then_some(own)) {
+            to.assign(index, bytes);
         }
     }
     candidates.iter().any(|candidate| !candidate.share.is_empty())
-}
-
-/// Returns the used fraction of a store as a fixed-point number.
-fn fill_level(room: &MailRoom) -> u128 {
-    (u128::from(room.used) << 64) / u128::from(room.max.max(1))
 }
 
 fn pick(blobs: &[MailMoving], indices: &[usize]) -> Vec<MailMoving> {

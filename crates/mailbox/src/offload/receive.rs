@@ -1,14 +1,16 @@
-//! Accepts blobs that federated clusters offer, and those of evacuated nodes of this cluster.
+//! Accepts blobs that federated clusters offer, and those that other nodes of this cluster move here.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 
 use super::existing_copies::ExistingCopies;
 use super::send::reason;
 use super::{Offload, codec, span};
+use crate::nodes::convert;
+use crate::purges::Subject;
 use crate::span::Timer;
 use waystation_cluster::proto::{MailMoveOutcome, MailMoved, MailMoving};
 use waystation_domain::clock::Millis;
@@ -17,7 +19,7 @@ use waystation_domain::mailbox::{
 };
 use waystation_domain::offload::{StorageCapacity, expiry_tolerance};
 use waystation_observe::metrics::count;
-use waystation_store::{CopyState, Import, StoreError, TransferBlob};
+use waystation_store::{CopyState, Import, MessageState, StoreError, TransferBlob};
 
 /// Number of moves between clusters that an accepted blob may have, this one included.
 const MAX_HOPS: u8 = 1;
@@ -25,7 +27,7 @@ const MAX_HOPS: u8 = 1;
 /// Kind of the [`Remote`](crate::nodes::Remote) that offers blobs. Which one it is makes no difference.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Origin {
-    /// An evacuated node of this cluster.
+    /// Another node of this cluster.
     Node,
     /// A federated cluster.
     Cluster,
@@ -73,7 +75,7 @@ impl Offload {
     async fn receive_all(&self, moving: Vec<MailMoving>, from: Origin) -> Result<Vec<Received>, StoreError> {
         let refuse = match from {
             Origin::Node => Some(1.0),
-            Origin::Cluster | Origin::LeavingCluster => self.settings.map(|settings| settings.refuse),
+            Origin::Cluster | Origin::LeavingCluster => self.settings.refuse,
         };
         let Some(refuse) = refuse.filter(|_| self.context.accepts_blobs() && !self.context.is_draining()) else {
             return Ok(vec![(MailMoveOutcome::Closed, None); moving.len()]);
@@ -84,6 +86,15 @@ impl Offload {
                  RELAY_POSTGRES_SCHEMA of its own"
             );
             return Ok(vec![(MailMoveOutcome::Closed, None); moving.len()]);
+        }
+        let rebalances = from == Origin::Node && moving.iter().any(|blob| blob.source_max > 0);
+        // These blobs keep the timestamps of another clock, so a purge that this store learnt later might hit them wrongly.
+        let subjects = moving.iter().filter_map(|blob| convert::mailbox_from(&blob.mailbox).map(Subject::Mailbox));
+        if rebalances && !self.purges.learn(&subjects.collect::<Vec<_>>()).await {
+            return Ok(vec![(MailMoveOutcome::Full, None); moving.len()]);
+        }
+        if from == Origin::Node {
+            self.import_entries(&moving.iter().flat_map(|blob| blob.earlier.clone()).collect::<Vec<_>>()).await?;
         }
         let at = self.context.moment();
         let mut purged = HashMap::<MailboxKey, Millis>::new();
@@ -118,6 +129,10 @@ impl Offload {
             taking.push(Some((blob, client, is_purged)));
         }
         let existing = match from {
+            Origin::Node if rebalances => {
+                let asked = taking.iter().map(|one| self.as_returning(one.as_ref().map(|(blob, ..)| blob)));
+                try_join_all(asked.collect::<Vec<_>>()).await?
+            }
             Origin::Node => Vec::new(),
             Origin::Cluster | Origin::LeavingCluster => {
                 let known =
@@ -160,13 +175,19 @@ impl Offload {
         Ok(taken.await)
     }
 
+    /// Treats a blob that has moved away from this store like one that is still moving, so that it never returns just
+    /// to even out the stores.
+    async fn as_returning(&self, blob: Option<&TransferBlob>) -> Result<ExistingCopies, StoreError> {
+        let Some(TransferBlob { mailbox, position, .. }) = blob else { return Ok(ExistingCopies::Nothing) };
+        let states = self.store.blobs.message_states(*mailbox, vec![position.id.message()], self.context.moment());
+        Ok(if states.await? == [MessageState::Forwarded] { ExistingCopies::Moving } else { ExistingCopies::Nothing })
+    }
+
     /// Whether accepting a blob of `bytes` would only force this store to offload one of its own, although the offering
     /// store is hardly fuller. Always false if `source` reports no maximum, which means that it must get rid of the
     /// blob regardless, or runs an older release.
     fn would_swap(&self, source: StorageCapacity, here: StorageCapacity, bytes: u64) -> bool {
-        source.max > 0
-            && self.threshold().is_some_and(|threshold| here.would_exceed(threshold, bytes))
-            && source.transferable_to(&here) == 0
+        source.max > 0 && here.would_exceed(self.settings.threshold, bytes) && source.transferable_to(&here) == 0
     }
 
     /// `client`: the owner of the device, for a device mailbox.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Offload;
-use crate::ClusterName;
+use crate::local_store::Target;
 use waystation_cluster::resync::Resync;
 use waystation_store::StoreError;
 
@@ -13,10 +13,6 @@ enum Task {
     Recover,
     ExchangeAcks,
 }
-
-/// Target of a reconciliation: a federated cluster, or `None` for the other nodes of this cluster. These are asked all
-/// together, so there is no [`Remote`](crate::nodes::Remote) for each.
-type Target = Option<ClusterName>;
 
 impl Task {
     /// Name in the list of the node's tasks.
@@ -39,7 +35,7 @@ impl Offload {
 
     async fn reconcile_all(&self, task: Task, interval: Duration) {
         let resync = Resync::default();
-        let reconcile = |target: Target| async move {
+        let reconcile = |target: Option<Target>| async move {
             let result = self.reconcile(task, target.as_ref()).await;
             result.inspect_err(|error| self.context.loop_failed(task.name(), task.name(), error)).is_ok()
         };
@@ -47,7 +43,7 @@ impl Offload {
     }
 
     /// Requests the reconciliation of all targets at each interval, and when woken.
-    async fn request_all(&self, task: Task, interval: Duration, resync: &Resync<Target>) {
+    async fn request_all(&self, task: Task, interval: Duration, resync: &Resync<Option<Target>>) {
         let woken = match task {
             Task::Recover => &self.recover_now,
             Task::ExchangeAcks => &self.exchange_now,
@@ -62,20 +58,23 @@ impl Offload {
         }
     }
 
-    async fn targets(&self, task: Task) -> Result<Vec<Target>, StoreError> {
+    /// `None` stands for the other stores of this cluster, with which acknowledgments are exchanged all together.
+    async fn targets(&self, task: Task) -> Result<Vec<Option<Target>>, StoreError> {
         Ok(match task {
             Task::Recover => self.open_targets().await?.into_iter().map(Some).collect(),
             Task::ExchangeAcks => {
-                self.context.cluster.federation.linked_clusters().into_iter().map(Some).chain([None]).collect()
+                let clusters = self.context.cluster.federation.linked_clusters().into_iter();
+                clusters.map(Target::Cluster).map(Some).chain([None]).collect()
             }
         })
     }
 
-    async fn reconcile(&self, task: Task, target: Option<&ClusterName>) -> Result<(), StoreError> {
+    async fn reconcile(&self, task: Task, target: Option<&Target>) -> Result<(), StoreError> {
         match (task, target) {
             (Task::Recover, Some(target)) => self.recover(target).await,
             (Task::Recover, None) => Ok(()),
-            (Task::ExchangeAcks, target) => self.acks.exchange(target).await,
+            (Task::ExchangeAcks, Some(Target::Cluster(cluster))) => self.acks.exchange(Some(cluster)).await,
+            (Task::ExchangeAcks, _) => self.acks.exchange(None).await,
         }
     }
 }

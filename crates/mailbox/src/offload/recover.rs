@@ -6,28 +6,28 @@ use tokio::time::Instant;
 
 use super::Offload;
 use super::journal::{Item, JournalEntry};
-use crate::ClusterName;
-use crate::local_store::LeaseGuard;
-use crate::nodes::convert;
+use crate::local_store::{LeaseGuard, Target};
 use waystation_store::{MessageState, StoreError};
 
 impl Offload {
-    /// Returns the reachable federated clusters with offers of unknown outcome. Drops offers to clusters that are no
-    /// longer configured.
-    pub(super) async fn open_targets(&self) -> Result<BTreeSet<ClusterName>, StoreError> {
+    /// Returns the reachable targets with offers of unknown outcome. Drops offers to targets that are gone for good.
+    pub(super) async fn open_targets(&self) -> Result<BTreeSet<Target>, StoreError> {
         let mut open = 0;
         let mut targets = BTreeSet::new();
         for entry in self.journal.entries().await? {
             if self.in_flight.has(&entry) {
                 continue;
             }
-            let federation = self.context.federation();
-            if federation.is_some_and(|federation| !federation.knows(&entry.target)) {
+            let is_gone = match &entry.target {
+                Target::Cluster(cluster) => self.context.federation().is_some_and(|it| !it.knows(cluster)),
+                Target::Store(store) => !self.store.other_stores().await?.contains(store),
+            };
+            if is_gone {
                 // The node that has the lease may know the cluster, and wait for its answer.
                 let Some(_lease) = self.lease.try_acquire().await? else { continue };
-                // No answer will come. Blobs that are still here may go to other clusters.
+                // No answer will come. Blobs that are still here may go to other targets.
                 let blobs = entry.items.len();
-                tracing::warn!(cluster = %entry.target, blobs, "dropped offer to a removed cluster");
+                tracing::warn!(cluster = %entry.target, blobs, "dropped offer to a removed cluster or store");
                 self.journal.write(&JournalEntry { items: Vec::new(), ..entry }).await?;
             } else {
                 open += 1;
@@ -35,14 +35,20 @@ impl Offload {
             }
         }
         self.context.metrics.offload.journal_entries.set(open);
-        let reachable = self.context.cluster.federation.linked_clusters();
-        targets.retain(|target| reachable.contains(target));
+        targets.retain(|target| self.is_reachable(target));
         Ok(targets)
+    }
+
+    pub(super) fn is_reachable(&self, target: &Target) -> bool {
+        match target {
+            Target::Cluster(cluster) => self.context.cluster.federation.linked_clusters().contains(cluster),
+            Target::Store(store) => *store != self.context.cluster.store && self.nodes.node_of(store).is_some(),
+        }
     }
 
     /// Recovers all journal entries of a target until it stops answering. Blobs that are still here are offered to it
     /// again; messages that were acknowledged here are acknowledged there.
-    pub(super) async fn recover(&self, target: &ClusterName) -> Result<(), StoreError> {
+    pub(super) async fn recover(&self, target: &Target) -> Result<(), StoreError> {
         // An entry may be in flight at another node of this store.
         let lease = self.lease.acquire().await?;
         for entry in self.journal.entries().await?.into_iter().filter(|entry| entry.target == *target) {
@@ -87,7 +93,9 @@ impl Offload {
         if answers && !blobs.is_empty() {
             let count = blobs.len();
             tracing::info!(cluster = %entry.target, blobs = count, "repeating an offer of blobs whose answer was lost");
-            let sent = self.offer(entry, blobs, None, lease).await?;
+            // A store of this cluster that lacks the blobs takes them only if it is still the emptier one.
+            let here = if matches!(entry.target, Target::Store(_)) { Some(self.capacity().await?) } else { None };
+            let sent = self.offer(entry, blobs, here, lease).await?;
             tracing::debug!(?sent, "recovered an offer of blobs");
             answers = !sent.broken_off;
         }
@@ -96,9 +104,9 @@ impl Offload {
 
     /// Forwards acknowledgments to a target. Returns the messages that it did not confirm, and whether it stopped
     /// answering.
-    pub(super) async fn forward_acks(&self, target: &ClusterName, mut items: Vec<Item>) -> (Vec<Item>, bool) {
+    pub(super) async fn forward_acks(&self, target: &Target, mut items: Vec<Item>) -> (Vec<Item>, bool) {
         let messages = items.iter().map(|(mailbox, id)| (*mailbox, id.message()));
-        let (confirmed, is_silent) = self.acks.forward_each(&convert::destination(target), messages).await;
+        let (confirmed, is_silent) = self.acks.forward_each(&target.encode(), messages).await;
         items.retain(|(mailbox, id)| !confirmed.contains(&(*mailbox, id.message())));
         (items, is_silent)
     }

@@ -13,13 +13,15 @@ use super::Offload;
 use super::journal::Item;
 use super::select::{BATCH, Batch, Refusers, Scope, Selection, may_move};
 use super::send::Sent;
-use crate::ClusterName;
-use crate::local_store::LeaseGuard;
+use crate::local_store::{LeaseGuard, Target};
 use waystation_domain::mailbox::charge;
 use waystation_store::StoreError;
 
 /// Minimum pause between two batches. The pause is as long as the last batch took, to leave the disk to other work.
 const MIN_PAUSE: Duration = Duration::from_millis(1);
+
+/// An automatic run ends after this long, because a store of this cluster may have room again.
+const MAX_AUTOMATIC: Duration = Duration::from_secs(5);
 
 /// Goal of a run.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -60,17 +62,17 @@ pub struct Progress {
     /// Bytes above the goal.
     pub left: u64,
     /// Blobs and bytes by target.
-    pub to: HashMap<ClusterName, (u64, u64)>,
+    pub to: HashMap<String, (u64, u64)>,
 }
 
 impl Progress {
-    fn add(&mut self, target: &ClusterName, blobs: u64, bytes: u64) {
+    fn add(&mut self, target: &Target, blobs: u64, bytes: u64) {
         (self.blobs, self.bytes) = (self.blobs + blobs, self.bytes + bytes);
-        let to = self.to.entry(target.clone()).or_default();
+        let to = self.to.entry(target.to_string()).or_default();
         (to.0, to.1) = (to.0 + blobs, to.1 + bytes);
     }
 
-    fn add_sent(&mut self, target: &ClusterName, sent: &Sent) {
+    fn add_sent(&mut self, target: &Target, sent: &Sent) {
         self.add(target, sent.blobs, sent.bytes);
         self.refused += sent.refused.len() as u64;
     }
@@ -78,7 +80,7 @@ impl Progress {
 
 /// A batch whose outcome is known.
 struct Finished {
-    target: ClusterName,
+    target: Target,
     /// Bytes that its blobs were charged.
     bytes: u64,
     refusers: HashMap<Item, Refusers>,
@@ -108,13 +110,13 @@ impl Offload {
         let mut progress = Progress::default();
         let mut batches = Batches::new();
         let mut selection = Selection::new(scope, goal.in_flight());
-        let mut in_flight = 0;
+        let (mut in_flight, started) = (0, Instant::now());
         loop {
             let here = self.capacity().await?;
             progress.left = here.bytes_above(goal.part());
             report(&progress);
             let begun = Instant::now();
-            while progress.left > in_flight {
+            while progress.left > in_flight && (matches!(goal, Goal::Fast(_)) || started.elapsed() < MAX_AUTOMATIC) {
                 selection.here = matches!(goal, Goal::Below(_)).then(|| here.minus(in_flight));
                 let Some(batch) = self.next_batch(&mut selection, progress.left - in_flight).await? else { break };
                 in_flight += batch.bytes();

@@ -1,4 +1,4 @@
-//! Selects the next blobs to move, oldest first, and the target that gets them.
+//! Selects the next blobs to move to a federated cluster, oldest first, and the cluster that gets them.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
@@ -7,9 +7,8 @@ use tokio::time::Instant;
 
 use super::Offload;
 use super::in_flight::{OfferGuard, TargetLoad};
-use super::journal::{Item, JournalEntry};
-use crate::ClusterName;
-use crate::local_store::BlobHeader;
+use super::journal::{Item, JournalEntry, item};
+use crate::local_store::{BlobHeader, Target};
 use waystation_domain::mailbox::attachment::MAX_CHUNKS;
 use waystation_domain::mailbox::charge;
 use waystation_domain::offload::{StorageCapacity, most_free};
@@ -18,7 +17,7 @@ use waystation_store::{AgeCursor, MessageState, PageLimit, StoreError, TransferB
 pub const BATCH: PageLimit = PageLimit { blobs: 256, bytes: 1 << 20 };
 
 /// Targets that refused a blob during this selection.
-pub type Refusers = SmallVec<[ClusterName; 2]>;
+pub type Refusers = SmallVec<[Target; 2]>;
 
 /// Which blobs a run may move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,7 +43,7 @@ pub struct Selection {
     /// Whether any blob that was read could be offered.
     has_offered: bool,
     /// Targets that accept no more blobs in this run.
-    closed: BTreeSet<ClusterName>,
+    closed: BTreeSet<Target>,
     /// Blobs that were read and not offered yet, or were refused and go to other targets. No more are read until these
     /// are gone.
     waiting: VecDeque<(TransferBlob, Refusers)>,
@@ -83,7 +82,7 @@ impl Selection {
     }
 
     /// Excludes a target that accepts no more blobs.
-    pub fn close(&mut self, target: ClusterName) {
+    pub fn close(&mut self, target: Target) {
         self.closed.insert(target);
     }
 }
@@ -127,7 +126,7 @@ impl Offload {
     pub(super) async fn try_others(
         &self,
         selection: &mut Selection,
-        target: &ClusterName,
+        target: &Target,
         refused: Vec<Item>,
         mut refusers: HashMap<Item, Refusers>,
     ) -> Result<(), StoreError> {
@@ -150,7 +149,7 @@ impl Offload {
     async fn read_on(&self, selection: &mut Selection) -> Result<bool, StoreError> {
         while selection.waiting.is_empty() {
             let now = Instant::now();
-            let load = |target: &ClusterName| self.in_flight.load_of(target, selection.in_flight, now);
+            let load = |target: &Target| self.in_flight.load_of(target, selection.in_flight, now);
             let open = self.open_for(selection).into_keys().filter(|target| load(target) != TargetLoad::Slow);
             let open: BTreeSet<_> = open.collect();
             if selection.is_done || open.is_empty() {
@@ -183,10 +182,10 @@ impl Offload {
 
     /// Takes the first blobs that go to one target, about this many bytes, and returns them with that target. Drops
     /// blobs that no target accepts.
-    fn choose(&self, selection: &mut Selection, bytes: u64) -> Option<(ClusterName, Vec<(TransferBlob, Refusers)>)> {
+    fn choose(&self, selection: &mut Selection, bytes: u64) -> Option<(Target, Vec<(TransferBlob, Refusers)>)> {
         let now = Instant::now();
         let mut open = self.open_for(selection);
-        let load = |target: &ClusterName| (target.clone(), self.in_flight.load_of(target, selection.in_flight, now));
+        let load = |target: &Target| (target.clone(), self.in_flight.load_of(target, selection.in_flight, now));
         let loads: HashMap<_, _> = open.keys().map(load).collect();
         open.retain(|target, _| loads.get(target) != Some(&TargetLoad::Slow));
         if open.is_empty() {
@@ -198,8 +197,7 @@ impl Offload {
         let mut body_bytes = 0;
         let mut needed = bytes;
         for (blob, by) in std::mem::take(&mut selection.waiting) {
-            let accepts =
-                |target: &ClusterName| !by.contains(target) && !memory.has_refused(target, blob.position.id, now);
+            let accepts = |target: &Target| !by.contains(target) && !memory.has_refused(target, blob.position.id, now);
             let accepting = open.iter().filter(|(target, _)| accepts(target));
             let Some(target) = self.emptiest(accepting.map(|(target, open)| (target, &open.capacity))) else {
                 continue;
@@ -225,10 +223,10 @@ impl Offload {
     }
 
     /// Returns the targets that may get more blobs in this run.
-    fn open_for(&self, selection: &Selection) -> HashMap<ClusterName, OpenTarget> {
+    fn open_for(&self, selection: &Selection) -> HashMap<Target, OpenTarget> {
         let capacities = self.capacities(&selection.closed);
         let memory = self.targets.lock();
-        let refuse = self.settings.map_or(0.0, |settings| settings.refuse);
+        let refuse = self.settings.refuse.unwrap_or(0.0);
         let open = capacities.into_iter().map(|(target, capacity)| {
             let there = capacity.plus(memory.unreported(&target, Instant::now()));
             let most = selection.here.map_or(u64::MAX, |here| here.transferable_to(&there));
@@ -238,32 +236,29 @@ impl Offload {
     }
 
     /// Returns the targets that accept blobs, with their storage use.
-    pub(super) fn capacities(&self, closed: &BTreeSet<ClusterName>) -> HashMap<ClusterName, StorageCapacity> {
+    pub(super) fn capacities(&self, closed: &BTreeSet<Target>) -> HashMap<Target, StorageCapacity> {
         let capacities =
             self.context.federation().map(|federation| federation.storage_capacities()).unwrap_or_default();
         let memory = self.targets.lock();
         let now = Instant::now();
-        let is_open = |target: &ClusterName| !closed.contains(target) && !memory.is_closed(target, now);
-        capacities.into_iter().filter(|(target, _)| is_open(target)).collect()
+        let is_open = |target: &Target| !closed.contains(target) && !memory.is_closed(target, now);
+        let capacities = capacities.into_iter().map(|(cluster, capacity)| (Target::Cluster(cluster), capacity));
+        capacities.filter(|(target, _)| is_open(target)).collect()
     }
 
     /// Returns the target with the most room.
     pub(super) fn emptiest<'a>(
         &self,
-        targets: impl Iterator<Item = (&'a ClusterName, &'a StorageCapacity)>,
-    ) -> Option<ClusterName> {
-        let refuse = self.settings?.refuse;
+        targets: impl Iterator<Item = (&'a Target, &'a StorageCapacity)>,
+    ) -> Option<Target> {
+        let refuse = self.settings.refuse?;
         most_free(targets.map(|(target, capacity)| (target, *capacity)), refuse).cloned()
     }
 }
 
-fn item(blob: &TransferBlob) -> Item {
-    (blob.mailbox, blob.position.id)
-}
-
-/// Whether a blob may move to a federated cluster. Messages between devices may not: they stay where their client's
-/// devices are known, until that cluster closes. So does the manifest of an attachment, without which the chunks that
-/// remain here would count as abandoned.
+/// Whether a blob may move to make room. Messages between devices may not: they stay where their client's devices are
+/// known, until that store is evacuated. So does the manifest of an attachment, without which the chunks that remain
+/// here would count as abandoned.
 pub fn may_move(blob: &TransferBlob) -> bool {
     if blob.mailbox.is_attachment() {
         return blob.position.rank <= MAX_CHUNKS;

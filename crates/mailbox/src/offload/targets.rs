@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::ClusterName;
+use crate::local_store::Target;
+use waystation_domain::ids::StoreId;
 use waystation_domain::mailbox::BlobId;
 
 /// Time for which a refused blob is not offered to the same target.
@@ -23,16 +24,21 @@ const CLOSED_TIME: Duration = Duration::from_secs(10);
 /// slow.
 const LAG: Duration = Duration::from_secs(6);
 
+/// The same time for a store of this cluster whose use is known from gossip, which spreads a change of load slowly.
+const GOSSIP_LAG: Duration = Duration::from_secs(30);
+
 #[derive(Debug, Default)]
 pub struct Targets {
-    refusals: HashMap<(ClusterName, BlobId), Instant>,
-    closed: HashMap<ClusterName, Instant>,
+    refusals: HashMap<(Target, BlobId), Instant>,
+    closed: HashMap<Target, Instant>,
     /// Target, time and bytes.
-    offers: Vec<(ClusterName, Instant, u64)>,
+    offers: Vec<(Target, Instant, u64)>,
+    /// The bytes that stores of this cluster held after the last blobs from here, and when that was.
+    filled: HashMap<StoreId, (u64, Instant)>,
 }
 
 impl Targets {
-    pub fn refused(&mut self, target: &ClusterName, id: BlobId, now: Instant) {
+    pub fn refused(&mut self, target: &Target, id: BlobId, now: Instant) {
         if self.refusals.len() >= MAX_REFUSALS {
             self.refusals.retain(|_, since| now.duration_since(*since) < REFUSAL_MEMORY);
         }
@@ -42,7 +48,7 @@ impl Targets {
         self.refusals.insert((target.clone(), id), now);
     }
 
-    pub fn has_refused(&self, target: &ClusterName, id: BlobId, now: Instant) -> bool {
+    pub fn has_refused(&self, target: &Target, id: BlobId, now: Instant) -> bool {
         let since = self.refusals.get(&(target.clone(), id));
         since.is_some_and(|since| now.duration_since(*since) < REFUSAL_MEMORY)
     }
@@ -51,21 +57,32 @@ impl Targets {
         self.refusals.clear();
     }
 
-    pub fn close(&mut self, target: &ClusterName, now: Instant) {
+    pub fn close(&mut self, target: &Target, now: Instant) {
         self.closed.insert(target.clone(), now);
     }
 
-    pub fn is_closed(&self, target: &ClusterName, now: Instant) -> bool {
+    pub fn is_closed(&self, target: &Target, now: Instant) -> bool {
         self.closed.get(target).is_some_and(|since| now.duration_since(*since) < CLOSED_TIME)
     }
 
-    pub fn offered(&mut self, target: &ClusterName, bytes: u64, now: Instant) {
+    pub fn offered(&mut self, target: &Target, bytes: u64, now: Instant) {
         self.offers.retain(|(_, at, _)| now.duration_since(*at) < LAG);
         self.offers.push((target.clone(), now, bytes));
     }
 
+    pub fn filled(&mut self, store: &StoreId, used: u64, now: Instant) {
+        self.filled.retain(|_, (_, at)| now.duration_since(*at) < GOSSIP_LAG);
+        self.filled.insert(store.clone(), (used, now));
+    }
+
+    /// Returns the bytes that a store probably holds, if gossip says `reported`.
+    pub fn used_by(&self, store: &StoreId, reported: u64, now: Instant) -> u64 {
+        let recent = self.filled.get(store).filter(|(_, at)| now.duration_since(*at) < GOSSIP_LAG);
+        recent.map_or(reported, |(used, _)| reported.max(*used))
+    }
+
     /// Returns the bytes offered to a target that its reported use may not include.
-    pub fn unreported(&self, target: &ClusterName, now: Instant) -> u64 {
+    pub fn unreported(&self, target: &Target, now: Instant) -> u64 {
         let recent = self.offers.iter().filter(|(to, at, _)| to == target && now.duration_since(*at) < LAG);
         recent.map(|(.., bytes)| bytes).sum()
     }
@@ -78,7 +95,11 @@ mod tests {
 
     #[test]
     fn a_refused_blob_is_offered_to_other_targets_at_once_and_to_the_same_later() {
-        let (a, b, now) = (ClusterName("a".into()), ClusterName("b".into()), Instant::now());
+        let (a, b, now) = (
+            Target::Cluster(crate::ClusterName("a".into())),
+            Target::Cluster(crate::ClusterName("b".into())),
+            Instant::now(),
+        );
         let id = BlobId::new(Stamp::new(1).unwrap(), MessageKey::of("s", "r", "m"));
         let mut targets = Targets::default();
         targets.refused(&a, id, now);
@@ -90,7 +111,11 @@ mod tests {
 
     #[test]
     fn offered_bytes_count_until_the_target_has_had_time_to_report_them() {
-        let (a, b, now) = (ClusterName("a".into()), ClusterName("b".into()), Instant::now());
+        let (a, b, now) = (
+            Target::Cluster(crate::ClusterName("a".into())),
+            Target::Cluster(crate::ClusterName("b".into())),
+            Instant::now(),
+        );
         let mut targets = Targets::default();
         targets.offered(&a, 1, now);
         targets.offered(&a, 2, now + LAG / 2);

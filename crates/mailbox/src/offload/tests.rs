@@ -12,11 +12,11 @@ use tokio::task::spawn_blocking;
 use super::journal::{Item, JournalEntry};
 use super::receive::Origin;
 use super::select::BATCH;
+use super::send::Transfer;
 use super::{Goal, Offload, codec};
-use crate::ClusterName;
 use crate::context::Context;
 use crate::context::tests::{context, sharing};
-use crate::local_store::BlobHeader;
+use crate::local_store::{BlobHeader, Target};
 use crate::parts::Parts;
 use waystation_cluster::proto::MailMoveOutcome;
 use waystation_cluster::testing::FakeClient;
@@ -39,8 +39,9 @@ fn siblings() -> [(Parts, Arc<Offload>); 2] {
 fn node_with(context: Context, blobs: &Arc<dyn Mailboxes>, records: Arc<dyn Records>) -> (Parts, Arc<Offload>) {
     let parts = Parts::new(context, blobs, &records);
     parts.context.cluster.federation.client.fill(Arc::new(FakeClient::linked()));
-    let federation = FederationConfig { enabled: true, ..Config::from_pairs([]).unwrap().federation };
-    let offload = Offload::new(&federation, records, &parts);
+    let federation =
+        FederationConfig { enabled: true, offload_threshold: 0.0, ..Config::from_pairs([]).unwrap().federation };
+    let offload = Offload::new(&federation, records, &parts, Box::new(|_| None));
     (parts, offload)
 }
 
@@ -100,7 +101,7 @@ async fn the_oldest_blobs_are_offered_again_once_the_outcome_of_their_last_offer
     let blobs: Arc<dyn Mailboxes> = Arc::new(MemoryMailboxes::new());
     let (parts, offload) = node(&blobs, Arc::new(MemoryRecords::new(1 << 20)));
     let items = fill(&parts, BATCH.blobs + 1, BlobHeader::encode("s")).await;
-    let open = JournalEntry::new(ClusterName("elsewhere".into()), items.clone());
+    let open = JournalEntry::new(Target::Cluster(crate::ClusterName("elsewhere".into())), items.clone());
     offload.journal.write(&open).await.unwrap();
     let run = async || offload.run(Goal::Below(0.0), &mut |_| {}).await.unwrap();
     run().await;
@@ -120,9 +121,10 @@ async fn one_blob(parts: &Parts) -> TransferBlob {
 #[tokio::test]
 async fn a_node_refuses_blobs_that_come_from_its_own_store() {
     let [(parts, a), (_, b)] = siblings();
-    let moving = a.encode(&one_blob(&parts).await, 1, &super::Devices::new(), parts.context.moment());
+    let transfer = Transfer { blobs: &[one_blob(&parts).await], devices: &super::Devices::new(), here: None };
+    let moving = a.encode(transfer, |blob| TransferBlob { hops: 1, ..blob.clone() });
     for from in [Origin::Node, Origin::Cluster] {
-        assert_eq!(b.receive(vec![moving.clone()], from).await[0].outcome(), MailMoveOutcome::Closed);
+        assert_eq!(b.receive(moving.clone(), from).await[0].outcome(), MailMoveOutcome::Closed);
     }
 }
 
@@ -141,8 +143,8 @@ async fn a_node_offers_nothing_while_another_of_its_store_has_the_lease() {
     let [(parts, a), (_, b)] = siblings();
     one_blob(&parts).await;
     let _moving = a.lease.acquire().await.unwrap();
-    b.run_unless_leased(Goal::Below(0.0)).await.unwrap();
+    b.relieve(true).await.unwrap();
     assert_eq!(a.journal.entries().await.unwrap(), []);
-    a.run_unless_leased(Goal::Below(0.0)).await.unwrap();
+    a.relieve(true).await.unwrap();
     assert_eq!(b.journal.entries().await.unwrap().len(), 1);
 }

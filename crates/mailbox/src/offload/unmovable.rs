@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use tokio::time::Instant;
 
 use super::targets::REFUSAL_MEMORY;
-use crate::ClusterName;
+use crate::local_store::Target;
 use waystation_store::AgeCursor;
 
 #[derive(Debug, Default)]
@@ -16,14 +16,14 @@ pub struct Unmovable(Option<Skipped>);
 struct Skipped {
     end: AgeCursor,
     /// The targets that accept none of these blobs.
-    targets: BTreeSet<ClusterName>,
+    targets: BTreeSet<Target>,
     /// Time of the first read. The blobs are read again once the targets may accept what they have refused.
     since: Instant,
 }
 
 impl Unmovable {
     /// Returns where a scan for these targets begins; `None`: at the oldest blob.
-    pub fn end(&mut self, targets: &BTreeSet<ClusterName>, now: Instant) -> Option<AgeCursor> {
+    pub fn end(&mut self, targets: &BTreeSet<Target>, now: Instant) -> Option<AgeCursor> {
         let is_valid = |skipped: &Skipped| {
             targets.is_subset(&skipped.targets) && now.duration_since(skipped.since) < REFUSAL_MEMORY
         };
@@ -32,7 +32,7 @@ impl Unmovable {
     }
 
     /// Adds the blobs before `end`, none of which these targets accept.
-    pub fn extend(&mut self, end: AgeCursor, targets: &BTreeSet<ClusterName>, now: Instant) {
+    pub fn extend(&mut self, end: AgeCursor, targets: &BTreeSet<Target>, now: Instant) {
         let (targets, since) = match self.0.take() {
             Some(skipped) => (skipped.targets.intersection(targets).cloned().collect(), skipped.since),
             None => (targets.clone(), now),

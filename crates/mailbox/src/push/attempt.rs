@@ -19,7 +19,7 @@ use waystation_observe::metrics::count;
 use waystation_platform::time;
 use waystation_security::limiter::DigestKey;
 use waystation_security::web_push::{DeviceKeys, VapidKey};
-use waystation_store::{MessageState, PageLimit, StoreError};
+use waystation_store::{MAX_PAGE_BLOBS, MessageState, PageLimit, StoreError};
 
 /// Maximum time that a push waits in a queue. Its job then starts over, because the device may have subscribed at
 /// another service meanwhile.
@@ -102,21 +102,26 @@ impl WebPush {
             && !self.is_unacknowledged(job.mailbox, &job.blobs).await?)
     }
 
-    /// Whether any of `blobs` is still in this node's store. If they were too many to list, any blob in their range
-    /// counts.
+    /// Whether any of `blobs` still waits, in this node's store or where it has moved. If they were too many to list,
+    /// any blob in their range counts.
     async fn is_unacknowledged(&self, mailbox: MailboxKey, blobs: &Blobs) -> Result<bool, StoreError> {
         let _permit = self.reads.acquire().await;
         let (store, at) = (&self.store.blobs, self.context.moment());
         if let Some(messages) = &blobs.messages {
             let states = store.message_states(mailbox, messages.to_vec(), at).await?;
-            return Ok(states.iter().any(|state| matches!(state, MessageState::Live(_))));
+            return Ok(states.iter().any(|state| matches!(state, MessageState::Live(_) | MessageState::Forwarded)));
         }
         let first = BlobPosition { rank: 0, id: *blobs.range.start() };
         if store.get(mailbox, first, at).await?.is_some() {
             return Ok(true);
         }
         let next = store.page(mailbox, Some(first), PageLimit { blobs: 1, bytes: 1 }, at).await?;
-        Ok(next.blobs.iter().any(|blob| blobs.range.contains(&blob.position.id)))
+        if next.blobs.iter().any(|blob| blobs.range.contains(&blob.position.id)) {
+            return Ok(true);
+        }
+        // A full page of forwarding entries may lack those in the range.
+        let moved = self.store.moved_blobs(mailbox, MAX_PAGE_BLOBS).await?;
+        Ok(moved.len() == MAX_PAGE_BLOBS || moved.iter().any(|it| !it.ack_pending && blobs.range.contains(&it.id)))
     }
 
     /// Waits until the push service's rate limit allows this push.

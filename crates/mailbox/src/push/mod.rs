@@ -212,7 +212,7 @@ impl WebPush {
         });
     }
 
-    /// Sends the pushes that wait at once, because the node or its blobs are about to leave.
+    /// Sends the pushes that wait at once, because the node is about to leave.
     pub async fn flush(&self) {
         let jobs = self.with_schedule(Schedule::take_all);
         let mut unsent = jobs.len();

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use super::context::Context;
 use super::local_store::LocalStore;
-use super::session::{Origin, Turn};
+use super::session::Origin;
 use table::{BySender, Table, keep_heaviest};
 use waystation_domain::fair_share;
 use waystation_domain::mailbox::{SenderKey, Usage};
@@ -53,23 +53,23 @@ pub struct Senders {
     censuses: Rounds,
 }
 
-/// The storage limit for one blob that is about to be stored. The blob counts towards its sender's total from now on.
+/// What the store and a sender would hold with a new blob. The blob counts towards its sender's total from now on.
 /// Dropping this value undoes that, unless `is_stored` has been set.
 pub struct Share<'a> {
-    /// The blob is refused if the store would then hold more than this many bytes. Zero if the sender's own quota is
-    /// used up.
+    /// The bytes in the store, as far as they are known.
+    pub used: u64,
+    /// The most bytes that the store may hold. The more a sender already has, the more of the store it must leave free.
     pub ceiling: u64,
+    /// A ceiling that stays below what an address may fill, so that the sender's neighbours still find room.
+    pub ceiling_if_connected: u64,
+    /// Whether the sender would exceed the quota of its token's subject.
+    pub exceeds_quota: bool,
+    /// Whether the estimates leave no doubt that the blob stays within the ceiling and the quota.
+    pub is_sure: bool,
     pub is_stored: bool,
     senders: &'a Senders,
     sender: SenderKey,
     charge: u64,
-}
-
-impl Share<'_> {
-    /// Whether the blob would fit into a store of `limit` bytes, so that only fair sharing has refused it.
-    pub fn would_fit(&self, limit: u64) -> bool {
-        self.ceiling < limit && self.senders.table.lock().used + self.charge <= limit
-    }
 }
 
 impl Drop for Share<'_> {
@@ -88,68 +88,45 @@ impl Senders {
         })
     }
 
-    /// Returns the storage limit for a new blob of `charge` bytes. If the estimates suggest that the blob will be
-    /// refused, this first waits for a sweep and a census. Otherwise it returns at once.
-    pub async fn share(&self, sender: SenderKey, origin: Origin, charge: u64, now: Instant, turn: &Turn) -> Share<'_> {
-        self.refresh_if_short(sender, &origin, charge, turn).await;
-        let mut table = self.table.lock();
-        let ceiling = self.ceiling(&table, sender, &origin, charge);
-        table.begin(sender, origin, charge, now);
-        Share { ceiling, is_stored: false, senders: self, sender, charge }
-    }
-
-    /// Returns the [`Share::ceiling`] that such a blob would get, without counting it.
-    pub async fn ceiling_for(&self, sender: SenderKey, origin: &Origin, charge: u64, turn: &Turn) -> u64 {
-        self.refresh_if_short(sender, origin, charge, turn).await;
-        self.ceiling(&self.table.lock(), sender, origin, charge)
-    }
-
-    /// Returns a higher ceiling that a blob may have if its recipient is connected, or `None` if that would not help.
-    pub fn ceiling_for_connected(&self, ceiling: u64, charge: u64) -> Option<u64> {
-        let table = self.table.lock();
-        if ceiling == 0 || table.used + table.pending + charge <= ceiling {
-            return None;
-        }
-        let room = table.disk.unwrap_or(u64::MAX).min(self.context.quota().total_bytes);
-        // This stays below what an address may fill, so that the sender's neighbours still find room.
-        Some(room - room / 16).filter(|raised| *raised > ceiling)
-    }
-
-    async fn refresh_if_short(&self, sender: SenderKey, origin: &Origin, charge: u64, turn: &Turn) {
-        let fits = |table: &Table| {
-            let ceiling = self.ceiling(table, sender, origin, charge);
-            table.used + table.pending + charge <= ceiling && !self.needs_census(table, sender, origin, charge)
-        };
-        if !fits(&self.table.lock()) {
-            let refresh = async {
-                turn.wait().await;
-                if self.usage().await.is_ok() && !fits(&self.table.lock()) {
-                    self.store.make_room().await;
-                    self.censuses.refresh(Duration::ZERO, CENSUS_TIMEOUT).await;
-                }
-            };
-            turn.prepare(Box::pin(refresh)).await;
-        }
-    }
-
-    /// Computes [`Share::ceiling`]. The more a sender already holds, the more of the store it must leave free.
-    fn ceiling(&self, table: &Table, sender: SenderKey, origin: &Origin, charge: u64) -> u64 {
-        let terms = self.context.terms.load();
+    /// Counts a new blob of `charge` bytes, and returns its share by the current estimates. `is_sent`: the blob has
+    /// just arrived, and counts as traffic too.
+    pub fn share(&self, sender: SenderKey, origin: &Origin, charge: u64, is_sent: bool) -> Share<'_> {
+        let (terms, mut table) = (self.context.terms.load(), self.table.lock());
         let (limit, held) = (terms.quota.total_bytes, table.held_by(sender));
-        if origin.subject.is_some() && terms.subject_bytes.is_some_and(|quota| held + charge > quota) {
-            return 0;
-        }
-        if !terms.is_fair {
-            return limit;
-        }
         let room = table.disk.map_or(limit, |disk| disk.min(limit));
         // An attacker can create any number of keys, so the total of the sender's address counts too. That total is
         // capped at half of what can count against one key, because innocent clients may share the address.
         let of_address = if origin.subject.is_some() { 0 } else { table.held_at(origin.address).min(room / 20) };
-        match held.max(of_address) {
-            0 => limit,
-            weight => fair_share::ceiling(room, weight).max(1),
+        let weight = held.max(of_address);
+        let ceiling = if terms.is_fair && weight > 0 { fair_share::ceiling(room, weight) } else { limit };
+        let exceeds_quota = origin.subject.is_some() && terms.subject_bytes.is_some_and(|quota| held + charge > quota);
+        let used = table.used + charge;
+        let is_sure =
+            !exceeds_quota && used + table.pending <= ceiling && !self.needs_census(&table, sender, origin, charge);
+        table.begin(sender, origin, charge, is_sent, Instant::now());
+        let ceiling_if_connected = room - room / 16;
+        Share {
+            used,
+            ceiling,
+            ceiling_if_connected,
+            exceeds_quota,
+            is_sure,
+            is_stored: false,
+            senders: self,
+            sender,
+            charge,
         }
+    }
+
+    /// Corrects the estimates. If the blob may then still be refused, this waits for room and for a census.
+    pub async fn refresh(&self, sender: SenderKey, origin: &Origin, charge: u64) -> Result<(), StoreError> {
+        self.usage().await?;
+        if !self.share(sender, origin, charge, false).is_sure {
+            self.store.make_room().await;
+            self.censuses.refresh(Duration::ZERO, CENSUS_TIMEOUT).await;
+            self.usage().await?;
+        }
+        Ok(())
     }
 
     /// Whether a census is needed because a limit applies and the table may underestimate the sender. The table lacks

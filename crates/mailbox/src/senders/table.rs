@@ -97,7 +97,7 @@ impl Table {
     }
 
     /// Counts a blob whose put is about to begin. Call [`Table::end`] when the put has finished.
-    pub fn begin(&mut self, sender: SenderKey, origin: Origin, charge: u64, now: Instant) {
+    pub fn begin(&mut self, sender: SenderKey, origin: &Origin, charge: u64, is_sent: bool, now: Instant) {
         self.advance(now);
         if self.active.len() >= MAX_ACTIVE && !self.active.contains_key(&sender) {
             let counted = &self.counted;
@@ -113,8 +113,10 @@ impl Table {
             self.addresses.subtract(&activity.origin.address, held);
         }
         self.addresses.add(origin.address, charge as usize);
-        activity.origin = origin;
-        activity.sent[0] = activity.sent[0].plus(charge);
+        activity.origin = origin.clone();
+        if is_sent {
+            activity.sent[0] = activity.sent[0].plus(charge);
+        }
         activity.pending += charge;
         self.pending += charge;
     }
@@ -241,7 +243,7 @@ mod tests {
         let origin = Origin { address: IpAddr::from([192, 0, 2, 1]).into(), key: None, subject: None };
         for number in 0..2 * MAX_ACTIVE as u128 {
             let (sender, charge) = (SenderKey(number.to_be_bytes()), if number == 0 { 9000 } else { 600 });
-            table.begin(sender, origin.clone(), charge, now);
+            table.begin(sender, &origin, charge, true, now);
             table.end(sender, charge, true);
         }
         assert!(table.active.len() <= MAX_ACTIVE);

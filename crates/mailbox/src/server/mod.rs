@@ -100,6 +100,8 @@ impl FrameHandler for Handler {
 
     fn link_up(&self, node: &NodeRun) {
         self.0.acks.link_up(node);
+        self.0.delivery.retry_now.notify_waiters();
+        self.0.offload.recover_soon();
         self.0.nodes.pending.link_up(Remote::Node(node.clone()));
     }
 

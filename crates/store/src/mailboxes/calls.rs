@@ -79,7 +79,7 @@ impl<B: Backend> Mailboxes for B {
             }
             Ok(match changes::put(stage, &encoded, expires, &quota, at)? {
                 Outcome::Commit(attempt) => Outcome::Commit(Some((attempt.put, attempt.tail))),
-                Outcome::Rollback(PutAttempt { put, .. }) if put.lacks_room_in_mailbox() => {
+                Outcome::Rollback(PutAttempt { put: Put::Refused(_), .. }) => {
                     is_held.store(true, Ordering::Relaxed);
                     Outcome::Rollback(None)
                 }

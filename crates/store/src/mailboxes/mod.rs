@@ -256,7 +256,7 @@ pub trait Mailboxes: Send + Sync {
     async fn put(&self, blob: NewBlob, quota: Quota, at: Moment) -> Result<Put, StoreError>;
 
     /// Like [`Mailboxes::put`], for a caller that has several puts in progress and needs their blobs in order. If
-    /// the mailbox or the sender's share is full, it sets `is_held`. While that is set, it stores nothing and returns
+    /// the blob has no room, it sets `is_held` instead of refusing it. While that is set, it stores nothing and returns
     /// `None`: the caller repeats such puts with [`Mailboxes::put`], which lets expired blobs make room. It does that
     /// one after the other, perhaps with another quota, and then clears `is_held`.
     ///

@@ -45,7 +45,7 @@ impl Mailboxes for PostgresStore {
             return Ok(None);
         }
         let put = self.put_once(blob, quota, at).await?;
-        if put.lacks_room_in_mailbox() {
+        if matches!(put, Put::Refused(_)) {
             is_held.store(true, Ordering::Relaxed);
             return Ok(None);
         }

@@ -78,6 +78,15 @@
 /** @typedef {{hash: string, blobs: number, bytes: number, sessions: number}} Mailbox */
 
 /**
+ * @typedef {object} Mailboxes
+ * @property {Mailbox[]} mailboxes
+ * @property {{count: number, bytes: number} | null} [attachments]
+ * @property {number} counted
+ * @property {number} counted_ms
+ * @property {string} error
+ */
+
+/**
  * @typedef {{hash: string, kind: string, stored_bytes: number, sent_bytes: number, blocked: boolean, senders: number}}
  *   Sender
  */
@@ -86,7 +95,7 @@
  * @typedef {object} Description
  * @property {string} [error]
  * @property {{sessions: Session[], next_page_token: string} | null} [sessions]
- * @property {{mailboxes: Mailbox[], counted: number, counted_ms: number, error: string} | null} [mailboxes]
+ * @property {Mailboxes | null} [mailboxes]
  * @property {{senders: Sender[], addresses: Sender[], failures: {error: string}[]} | null} [senders]
  * @property {{settings: {name: string, value: string, origin: string, meaning: string}[]} | null} [config]
  */

@@ -100,6 +100,9 @@ function showDescription({ sessions, mailboxes, senders, config }, note) {
     [
       mailboxes?.counted_ms &&
         `The store had ${mailboxes.counted.toLocaleString("en")} at ${format.time(mailboxes.counted_ms)}.`,
+      mailboxes?.attachments?.count &&
+        `Besides them, ${mailboxes.attachments.count.toLocaleString("en")} attachments took ` +
+          `${format.bytes(mailboxes.attachments.bytes)}.`,
       mailboxes?.error && `The node cannot count: ${mailboxes.error}`,
       !mailboxes?.error && !mailboxes?.counted_ms && "The node is counting.",
     ]

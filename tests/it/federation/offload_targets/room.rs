@@ -8,7 +8,7 @@ use crate::support::application::{Application, handshake};
 use crate::support::fake_federation::FakeFederation;
 use crate::support::federation::federated_clusters;
 use crate::support::intercept::{Verdict, mailbox_frames};
-use crate::support::offload::{BLOBS_KEPT, BODY, STORAGE, THRESHOLD, blobs, fill, knows_of};
+use crate::support::offload::{BLOBS_KEPT, BODY, NO_REBALANCING, STORAGE, THRESHOLD, blobs, fill, knows_of};
 use crate::support::{TestNode, id, until, until_async};
 
 /// The number of blobs by which a full node exceeds its offload threshold.
@@ -28,7 +28,7 @@ pub fn hide(node: &TestNode) {
 /// Starts two regions whose first nodes, which receive the offers, become full at the same moment. Each region also has
 /// an empty node, which is passed to `prepare`.
 async fn full_regions(prepare: fn(&TestNode)) -> Vec<Vec<TestNode>> {
-    let regions = federated_clusters(&[2, 2], &[STORAGE, THRESHOLD]).await;
+    let regions = federated_clusters(&[2, 2], &[STORAGE, THRESHOLD, NO_REBALANCING]).await;
     let mut federations = Vec::new();
     for (own, other, first) in [(&regions[0], &regions[1], 0), (&regions[1], &regions[0], FULL)] {
         prepare(&own[1]);

@@ -2,9 +2,10 @@
 
 use super::*;
 use crate::admission::{SECRET, token};
-use crate::support::Socket;
+use crate::support::admin::printed;
 use crate::support::application::handshake;
 use crate::support::backends::{apply, on_both_backends};
+use crate::support::{Socket, until};
 
 #[apply(on_both_backends)]
 #[tokio::test]
@@ -111,4 +112,26 @@ async fn a_reader_may_ask_for_more_than_its_send_queue_and_the_memory_budget_hol
         let frame = client.expect("AttachmentChunk").await;
         assert!(frame.id == number.to_string() && frame.contents == large);
     }
+}
+
+#[apply(on_both_backends)]
+#[tokio::test]
+async fn the_operator_sees_what_attachments_take() {
+    let node = TestNode::start(&[]).await;
+    upload(node.public, 0..10).await;
+    for command in ["status", "mailboxes"] {
+        let shows = async || printed(node.node().admin, &[command]).await.contains("KiB in 1 attachment\n");
+        until_async("the attachment is counted", shows).await;
+    }
+}
+
+#[tokio::test]
+async fn the_setting_shortens_the_life_of_attachments_only() {
+    let node = TestNode::start(&[("RELAY_ATTACHMENT_TTL_SECS", "1"), ("RELAY_CLEANUP_INTERVAL", "1")]).await;
+    let mut owner = user(node.public, OWNER).await;
+    owner.store("pointer", &proven_id(BOB), b"the key").await;
+    ask(&mut owner, &store(0), b"brief").await;
+    ask(&mut owner, &with(store(1), json!({"ttl_secs": 3600})), b"as brief").await;
+    until("the chunks have expired", || node.count_blobs() == 1).await;
+    is_gone(node.public).await;
 }

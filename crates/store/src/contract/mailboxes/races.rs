@@ -112,6 +112,13 @@ pub(super) async fn puts_to_a_mailbox_are_stored_in_the_order_in_which_they_star
     join_all(puts).await;
     let messages: Vec<_> = read_all(&*store, "m", ALL, at(NOW)).await.iter().map(|id| id.message()).collect();
     assert_eq!(messages, (0..600).map(message).collect::<Vec<_>>());
+    // A blob that finds the store full may wait for room, so the next must not overtake it.
+    let is_held = std::sync::Arc::default();
+    for (id, quota) in [(600, Quota { total_bytes: 1, ..Quota::UNLIMITED }), (601, Quota::UNLIMITED)] {
+        assert!(
+            store.put_in_order(&numbered("m", id), quota, at(NOW), Clone::clone(&is_held)).await.unwrap().is_none()
+        );
+    }
 }
 
 pub(super) async fn counts_stay_right_under_concurrent_changes_of_all_kinds<B: Backend>() {

@@ -1,0 +1,228 @@
+//! Moves the oldest blobs to *neighbours*, the other stores of this cluster, to rebalance or to evacuate this store.
+//!
+//! The blobs of a mailbox go to one store for as long as [the rule](super::place::choose) allows, and never to two at
+//! once. Each store can therefore be told where the earlier blobs are.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::time::Duration;
+
+use futures::future::{join_all, try_join_all};
+use tokio::time::Instant;
+
+use super::journal::{JournalEntry, item};
+use super::place::{Candidate, choose};
+use super::select::{BATCH, may_move};
+use super::send::{Sent, Transfer};
+use super::{Devices, Offload};
+use crate::local_store::{LeaseGuard, Target};
+use crate::nodes::Remote;
+use waystation_cluster::view::Member;
+use waystation_domain::clock::{MAX_CLOCK_LEAD, Millis};
+use waystation_domain::fair_share;
+use waystation_domain::ids::StoreId;
+use waystation_domain::mailbox::charge;
+use waystation_domain::offload::StorageCapacity;
+use waystation_platform::time;
+use waystation_store::{StoreError, TransferBlob};
+
+/// Why blobs move.
+#[derive(Clone, Copy)]
+pub enum Purpose<'a> {
+    /// They move until this store is below its threshold, and only to stores that stay clearly emptier.
+    Rebalance,
+    /// All of them move, including the messages to these devices.
+    Evacuate(&'a Devices),
+}
+
+/// How far a neighbour may be filled.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fill {
+    /// So far that it neither moves blobs away itself, nor refuses any sender.
+    Threshold,
+    Whole,
+}
+
+/// A neighbour, and the time on its clock. Later blobs would get new timestamps there, and lose their order.
+type Neighbour = (Candidate, Millis);
+
+impl Offload {
+    /// Moves blobs until the purpose is met, or the next blob finds no room. `report` gets the number of blobs left.
+    pub(super) async fn move_to_neighbours(
+        &self,
+        purpose: Purpose<'_>,
+        fill: Fill,
+        report: &mut (dyn FnMut(u64) + Send),
+    ) -> Result<(), StoreError> {
+        // The permit prevents offers to federated clusters meanwhile.
+        let _permit = self.permit.acquire().await;
+        let lease = self.lease.acquire().await?;
+        let is_evacuation = matches!(purpose, Purpose::Evacuate(_));
+        let stores: BTreeSet<_> =
+            self.nodes.other_stores().into_iter().map(|(store, _)| Target::Store(store)).collect();
+        let mut after = if is_evacuation { None } else { self.passed.lock().end(&stores, Instant::now()) };
+        let mut has_skipped = is_evacuation;
+        loop {
+            let here = if is_evacuation { None } else { Some(self.capacity().await?) };
+            if here.is_some_and(|here| here.bytes_above(self.settings.threshold) == 0 || self.context.is_draining()) {
+                return Ok(());
+            }
+            let neighbours = self.neighbours(here, fill).await;
+            if neighbours.is_empty() {
+                return Ok(());
+            }
+            // A mailbox with an open offer waits for its outcome. An evacuation cannot wait for a target that is down,
+            // whose copies are then recognized like those of a message that was sent twice.
+            let mut open = self.journal.entries().await?;
+            open.retain(|entry| !is_evacuation || self.is_reachable(&entry.target) || self.in_flight.has(entry));
+            let waiting: HashSet<_> = open.iter().flat_map(|entry| &entry.items).map(|(mailbox, _)| mailbox).collect();
+            let mut oldest = self.store.blobs.oldest(after, u8::MAX, BATCH, self.context.moment()).await?;
+            has_skipped |= oldest.blobs.iter().any(|blob| waiting.contains(&blob.mailbox));
+            oldest.blobs.retain(|blob| !waiting.contains(&blob.mailbox) && (is_evacuation || may_move(blob)));
+            let is_done = self.distribute(oldest.blobs, neighbours, purpose, here, &lease).await?;
+            report(self.store.blobs.usage().await?.blobs);
+            let Some(next) = oldest.next.filter(|_| is_done) else { return Ok(()) };
+            if !has_skipped {
+                self.passed.lock().extend(next, &stores, Instant::now());
+            }
+            after = Some(next);
+        }
+    }
+
+    /// Returns the neighbours in service that have room, and that are clearly emptier than `here` if that is given.
+    async fn neighbours(&self, here: Option<StorageCapacity>, fill: Fill) -> Vec<Neighbour> {
+        let view = self.context.cluster.nodes();
+        let serving = view.other_stores().filter(|member| !member.info.declines_ownership());
+        let asked: Vec<_> = serving.map(|member| self.neighbour(member, here, fill)).collect();
+        join_all(asked).await.into_iter().flatten().collect()
+    }
+
+    async fn neighbour(&self, member: &Member, here: Option<StorageCapacity>, fill: Fill) -> Option<Neighbour> {
+        let (store, now) = (&member.store, Instant::now());
+        let is_emptier = |there: StorageCapacity| here.is_none_or(|here| here.transferable_to(&there) > 0);
+        // Gossip is late, but it spares the nodes of a full cluster from asking each other all the time.
+        let gossiped = (self.gossiped)(&member.run);
+        let has_failed = here.is_some() && self.targets.lock().is_closed(&Target::Store(store.clone()), now);
+        if has_failed || !gossiped.is_none_or(is_emptier) {
+            return None;
+        }
+        let mut room = self.room_at(store).await?.or_else(|| {
+            // The gossip of an older release does not show yet what another node has just given it.
+            let StorageCapacity { used, max } = gossiped.filter(|_| here.is_none() || fill == Fill::Whole)?;
+            Some(self.room_in(StorageCapacity { used: self.targets.lock().used_by(store, used, now), max }))
+        })?;
+        room.limit = match fill {
+            Fill::Threshold => room.threshold.min(fair_share::ceiling(room.max, room.max)),
+            Fill::Whole => room.max,
+        };
+        let to = Some(Candidate::new(store.clone(), room))
+            .filter(|to| room.used < room.limit && is_emptier(to.capacity()))?;
+        if here.is_none() {
+            return Some((to, Millis(u64::MAX)));
+        }
+        // By a clock that is not set, the blobs would expire too early or too late.
+        let lead = self.nodes.clock(&Remote::Node(member.run.clone()), None).await.ok()?.offset.low();
+        (Duration::from_millis(lead.unsigned_abs()) <= MAX_CLOCK_LEAD).then(|| (to, time::now().shifted(lead)))
+    }
+
+    /// Transfers blobs to neighbours, in rounds. Returns whether each blob is gone, or was refused for another reason
+    /// than a lack of room.
+    async fn distribute(
+        &self,
+        mut blobs: Vec<TransferBlob>,
+        mut neighbours: Vec<Neighbour>,
+        purpose: Purpose<'_>,
+        mut here: Option<StorageCapacity>,
+        lease: &LeaseGuard,
+    ) -> Result<bool, StoreError> {
+        loop {
+            let before = here;
+            let all_refused = self.assign(&blobs, &mut neighbours, &mut here);
+            let shares = neighbours.iter().map(|(to, _)| to).filter(|to| !to.share.is_empty());
+            let transfers: Vec<_> = shares.map(|to| self.send_share(to, &blobs, purpose, before, lease)).collect();
+            if transfers.is_empty() {
+                return Ok(all_refused);
+            }
+            let assigned: HashSet<_> = neighbours.iter().flat_map(|(to, _)| to.share.clone()).collect();
+            let mut again = HashSet::new();
+            // An error must not cancel the other transfers, whose blobs may be stored there already.
+            for sent in join_all(transfers).await {
+                let (store, sent) = sent?;
+                again.extend(sent.refused);
+                neighbours.retain(|(to, _)| !sent.closed || to.store != store);
+                if sent.broken_off || !sent.open.is_empty() {
+                    self.recover_soon();
+                    // Later blobs must not overtake those whose outcome is unknown.
+                    if here.is_some() {
+                        return Ok(false);
+                    }
+                    again.extend(sent.open);
+                }
+            }
+            // The rest is read again, because it may have been delivered or deleted meanwhile.
+            let rest = blobs
+                .iter()
+                .enumerate()
+                .filter(|(index, blob)| !assigned.contains(index) || again.contains(&item(blob)));
+            let read = rest
+                .map(|(_, blob)| self.store.blobs.get_for_transfer(blob.mailbox, blob.position, self.context.moment()));
+            blobs = try_join_all(read.collect::<Vec<_>>()).await?.into_iter().flatten().collect();
+        }
+    }
+
+    /// Assigns blobs to neighbours, and subtracts them from `here`. Returns whether some neighbour has refused each of
+    /// the other blobs.
+    fn assign(&self, blobs: &[TransferBlob], neighbours: &mut [Neighbour], here: &mut Option<StorageCapacity>) -> bool {
+        neighbours.iter_mut().for_each(|(to, _)| to.share.clear());
+        let (memory, now) = (self.targets.lock(), Instant::now());
+        // The store of each mailbox in this round, or `None` once its further blobs must wait for the next round.
+        let mut chosen = HashMap::<_, Option<StoreId>>::new();
+        for (index, blob) in blobs.iter().enumerate() {
+            if here.is_some_and(|here| here.bytes_above(self.settings.threshold) == 0) {
+                return false;
+            }
+            let (id, bytes, earlier) = (blob.position.id, charge(blob.body.len()), chosen.get(&blob.mailbox).cloned());
+            let has_refused = |to: &Candidate| memory.has_refused(&Target::Store(to.store.clone()), id, now);
+            let is_refused = neighbours.iter().any(|(to, _)| has_refused(to));
+            let fitting = neighbours.iter_mut().filter(|(to, clock)| {
+                let stays_emptier = here.is_none_or(|here| here.transferable_to(&to.capacity()) >= bytes);
+                id.time() <= *clock && stays_emptier && !has_refused(to)
+            });
+            let preferred = earlier.clone().unwrap_or_else(|| self.store.moves.last(&blob.mailbox));
+            match choose(fitting.map(|(to, _)| to), bytes, preferred.as_ref()) {
+                Some(to) if earlier.is_none_or(|earlier| earlier.as_ref() == Some(&to.store)) => {
+                    chosen.insert(blob.mailbox, Some(to.store.clone()));
+                    *here = here.map(|here| here.minus(bytes));
+                    to.assign(index, bytes);
+                }
+                None if is_refused => {}
+                _ => drop(chosen.insert(blob.mailbox, None)),
+            }
+        }
+        chosen.values().all(Option::is_some)
+    }
+
+    /// Transfers a neighbour's share of the blobs. An evacuation needs no journal, because its node accepts no blobs and
+    /// will not be there to recover an offer.
+    async fn send_share(
+        &self,
+        to: &Candidate,
+        blobs: &[TransferBlob],
+        purpose: Purpose<'_>,
+        here: Option<StorageCapacity>,
+        lease: &LeaseGuard,
+    ) -> Result<(StoreId, Sent), StoreError> {
+        let target = Target::Store(to.store.clone());
+        let blobs: Vec<_> = to.share.iter().map(|index| blobs[*index].clone()).collect();
+        self.targets.lock().filled(&to.store, to.room.used, Instant::now());
+        let sent = if let Purpose::Evacuate(devices) = purpose {
+            let sent = self.transfer(&target, Transfer { blobs: &blobs, devices, here }, lease).await?;
+            sent.unwrap_or_else(|| Sent { closed: true, ..Sent::default() })
+        } else {
+            let entry = JournalEntry::new(target, blobs.iter().map(item).collect());
+            let _in_flight = self.in_flight.begin(&entry, Instant::now());
+            self.journal.write(&entry).await?;
+            self.offer(entry, blobs, here, lease).await?
+        };
+        Ok((to.store.clone(), sent))
+    }
+}

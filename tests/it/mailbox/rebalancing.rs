@@ -1,0 +1,122 @@
+//! A node that fills up moves blobs to the emptier nodes of its cluster.
+
+use crate::support::cluster::{all_meet, all_settle, heal, kill, split};
+use crate::support::federation::two_clusters;
+use crate::support::offload::{
+    BLOBS_KEPT, BODY, HUGE_STORAGE, NO_REBALANCING, STORAGE, THRESHOLD, acknowledge, blobs, fill, knows_of, read,
+};
+use crate::support::{TestMailbox, TestNode, id, until, until_async};
+
+/// A store that one sender may fill, with [`CAPACITY`] blobs.
+const SMALL: [(&str, &str); 3] = [STORAGE, ("RELAY_FAIR_SHARING", "false"), ("RELAY_MAX_SENDER_SHARE", "1")];
+const CAPACITY: u8 = 99;
+
+fn rebalanced(node: &TestNode) -> u64 {
+    node.node().metrics.offload.blobs_rebalanced.get()
+}
+
+/// Returns whether the blob with this number is stored.
+async fn is_stored(sender: &mut TestMailbox, number: u8) -> bool {
+    sender.update(&number.to_string(), &id('b'), &[number; BODY]).await;
+    sender.expect_type("Acknowledgment").await["payload"]["status"] == "Stored"
+}
+
+/// Reads and acknowledges the blobs that are numbered below `count`, which must come in order, and once.
+async fn expect_in_order(recipient: &mut TestMailbox, count: u8) {
+    let read = read(recipient, count.into()).await;
+    assert_eq!(Vec::from_iter(read.iter().map(|(number, _)| *number)), Vec::from_iter(0..count));
+    acknowledge(recipient, &read).await;
+}
+
+/// Starts a node that has moved the first of 30 blobs to the second node, and keeps the last.
+async fn spread() -> Vec<TestNode> {
+    let nodes = TestNode::start(&[STORAGE, THRESHOLD]).await.joined_by(1, &[HUGE_STORAGE]).await;
+    all_settle(&nodes).await;
+    fill(&nodes[0], 0, 30).await;
+    until("the oldest blobs have moved", || blobs(&nodes[0]) == BLOBS_KEPT).await;
+    nodes
+}
+
+#[tokio::test]
+async fn a_new_node_adds_room_for_the_clients_of_a_full_one() {
+    let full = TestNode::start(&SMALL).await;
+    fill(&full, 0, CAPACITY).await;
+    let mut sender = TestMailbox::plain(full.public, &id('a')).await;
+    assert!(!is_stored(&mut sender, CAPACITY).await);
+    let nodes = full.joined_by(1, &SMALL).await;
+    for number in CAPACITY..180 {
+        until_async("there is room", async || is_stored(&mut sender, number).await).await;
+    }
+    let mut recipient = TestMailbox::quiet(nodes[1].public, &id('b')).await;
+    expect_in_order(&mut recipient, 180).await;
+    until("the stores are empty", || blobs(&nodes[0]) + blobs(&nodes[1]) == 0).await;
+    assert_eq!(rebalanced(&nodes[1]), 0, "blobs have moved back");
+}
+
+#[tokio::test]
+async fn the_setting_keeps_blobs_where_they_are() {
+    let nodes = TestNode::cluster(2, &[&SMALL[..], &[NO_REBALANCING]].concat()).await;
+    fill(&nodes[0], 0, CAPACITY).await;
+    assert!(!is_stored(&mut TestMailbox::plain(nodes[0].public, &id('a')).await, CAPACITY).await);
+    assert_eq!(blobs(&nodes[1]), 0);
+}
+
+#[tokio::test]
+async fn the_sender_of_a_moved_blob_gets_its_receipt() {
+    let mut nodes = spread().await;
+    kill(&mut nodes, 0).await;
+    let mut sender = TestMailbox::plain(nodes[0].public, &id('a')).await;
+    let mut recipient = TestMailbox::plain(nodes[0].public, &id('b')).await;
+    recipient.expect_blob(&[0; BODY]).await;
+    sender.expect_status("0", "Delivered").await;
+}
+
+#[tokio::test]
+async fn later_blobs_wait_while_the_node_with_the_earlier_ones_is_away() {
+    let nodes = spread().await;
+    split(&nodes).await;
+    let mut recipient = TestMailbox::quiet(nodes[0].public, &id('b')).await;
+    recipient.settle().await;
+    heal(&nodes).await;
+    expect_in_order(&mut recipient, 30).await;
+}
+
+#[tokio::test]
+async fn a_purge_reaches_moved_blobs_and_later_ones_do_not_wait_for_them() {
+    let nodes = spread().await;
+    let mut recipient = TestMailbox::quiet(nodes[0].public, &id('b')).await;
+    read(&mut recipient, 30).await;
+    recipient.purge_everywhere(30, 0).await;
+    until("the stores are empty", || blobs(&nodes[0]) + blobs(&nodes[1]) == 0).await;
+    split(&nodes).await;
+    fill(&nodes[0], 30, 1).await;
+    TestMailbox::quiet(nodes[0].public, &id('b')).await.expect_blob(&[30; BODY]).await;
+}
+
+#[tokio::test]
+async fn blobs_leave_their_region_only_when_the_neighbours_are_as_full() {
+    let (here, abroad) = two_clusters(&[], [&[STORAGE, THRESHOLD], &[HUGE_STORAGE]]).await;
+    let neighbour = here.twin(&[("RELAY_FEDERATION_ADDR", "127.0.0.1:0")]).await;
+    let nodes = [here, neighbour];
+    all_meet(&nodes).await;
+    knows_of(&nodes[0], &abroad).await;
+    fill(&nodes[0], 0, 15).await;
+    until("the oldest blobs have moved", || blobs(&nodes[0]) == BLOBS_KEPT).await;
+    assert_eq!((blobs(&nodes[1]), blobs(&abroad)), (15 - BLOBS_KEPT, 0));
+    fill(&nodes[0], 15, 15).await;
+    until("both are at their threshold", || nodes.iter().all(|node| blobs(node) <= BLOBS_KEPT)).await;
+    expect_in_order(&mut TestMailbox::quiet(nodes[1].public, &id('b')).await, 30).await;
+}
+
+#[tokio::test]
+async fn an_evacuation_fills_the_emptiest_node_first() {
+    let nodes = TestNode::cluster(3, &SMALL).await;
+    for (number, node) in nodes[..2].iter().enumerate() {
+        let mut sender = TestMailbox::plain(node.public, &id('a')).await;
+        for mailbox in 0..70 {
+            sender.store("m", &format!("{number}{mailbox:063}"), &[7; BODY]).await;
+        }
+    }
+    assert_eq!(nodes[0].node().mailbox.evacuate(|_| {}).await.unwrap(), 0);
+    assert_eq!((blobs(&nodes[1]), blobs(&nodes[2])), (70, 70));
+}
