@@ -143,6 +143,8 @@ httpRoute:
   hostnames: []
   # -- Annotations of the route
   annotations: {}
+  # -- Timeouts of the route. A gateway built on Envoy needs `request: 90s` for long polls; some others refuse the field
+  timeouts: {}
 
 ## Tokens and push
 

@@ -65,6 +65,7 @@ SPECIFICATIONS = {
         rules=items(
             fields(
                 matches=items(fields(path=fields(type={"enum": ["Exact", "PathPrefix"]}, value=TEXT))),
+                timeouts=fields(request=DURATION, backendRequest=DURATION),
                 backendRefs=items(fields("name", name=TEXT, port={"type": "integer"})),
             )
         ),

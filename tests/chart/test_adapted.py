@@ -73,6 +73,18 @@ def test_the_role_follows_the_account(program):
     assert not any(word in powerless for word in ('"Role"', '"Job"', "serviceAccountToken", "RELAY_KUBERNETES"))
 
 
+def test_the_job_ends_even_if_its_pod_never_starts(program):
+    [job] = (item for item in as_subchart(program, {}) if item["kind"] == "Job")
+    assert job["spec"]["activeDeadlineSeconds"] <= 600
+
+
+def test_a_route_has_timeouts_only_on_request(program):
+    route = {"enabled": True, "parentRefs": [{"name": "public"}]}
+    for timeouts in ({}, {"timeouts": {"request": "90s"}}):
+        [rule] = helm.find(as_subchart(program, {"httpRoute": route | timeouts}), "HTTPRoute")["spec"]["rules"]
+        assert rule.get("timeouts") == timeouts.get("timeouts")
+
+
 def test_openshift_assigns_the_ids(program):
     for pod in pods(as_subchart(program, {}, "--api-versions", "security.openshift.io/v1")):
         assert not {"runAsUser", "runAsGroup", "fsGroup"} & pod["spec"]["securityContext"].keys()

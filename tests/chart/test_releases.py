@@ -23,6 +23,39 @@ def test_secrets_are_kept(release):
     assert generated_secrets(release) == made, "a new release has made other secrets"
 
 
+def test_no_rollback_brings_back_a_replaced_secret(release):
+    """The second revision has added a key. None of them needs a Role."""
+    values = "admin.enabled=true,evacuationTimeoutSeconds=0"
+    release.install("--set", values)
+    release.patch("Secret", f"{NAME}-admin", data={"ours": "b3Vycw=="}, metadata={"labels": {"copied": "yes"}})
+    release.upgrade("--set", f"{values},admin.secondary=true")
+    admin = release.live("Secret", f"{NAME}-admin")
+    assert len(admin["data"]) == 3 and "copied" in admin["metadata"]["labels"], "what others have added is gone"
+    release.upgrade("--set", values)
+    release.patch("Secret", f"{NAME}-admin", data={"admin-token": "bmV3", "admin-secondary-token": "bmV3"})
+    release.patch("Secret", f"{NAME}-cluster", data={"cluster-secret": "bmV3"})
+    replaced = generated_secrets(release)
+    for revision in ("1", "2", "3"):
+        helm.succeed(release.program, "rollback", helm.RELEASE, revision, *release.options)
+        assert generated_secrets(release) == replaced, revision
+    assert not release.server.names("Role")
+
+
+@pytest.mark.parametrize("version", released.VERSIONS)
+def test_a_released_chart_takes_the_secrets_over(release, version, tmp_path):
+    release.install("--set", "admin.enabled=true")
+    made = generated_secrets(release)
+    release.chart = released.chart(version, tmp_path)
+    release.upgrade("--set", "admin.enabled=true")
+    release.chart = CHART
+    release.upgrade("--set", "admin.enabled=true")
+    rollback = (release.program, "rollback", helm.RELEASE, "2", *release.options)
+    # As docs/upgrades.md says, Helm fails once at an object that the current revision lacks.
+    assert "Secret with the name" in helm.fail(*rollback)
+    helm.succeed(*rollback)
+    assert generated_secrets(release) == made
+
+
 def generated_secrets(release: Release) -> list[dict]:
     return [release.live("Secret", f"{NAME}-{name}")["data"] for name in ("cluster", "admin")]
 

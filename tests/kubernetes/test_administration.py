@@ -54,21 +54,18 @@ async def test_upgrade_under_load():
 
 
 async def test_replace_the_secret_twice():
-    """No secret comes back, also if the operator leaves the old one in the Secret."""
+    """No secret comes back, neither in the next replacement nor in a rollback."""
     async def secrets():
         return (await get(f"secret {NAME}-cluster"))["data"]
 
-    used = [(await secrets())["cluster-secret"]]
-    *steps, removal = printed("Replace a secret").strip().splitlines()
+    replaced = []
     async with Load(fixed(await release.service())) as load:
-        await run("\n".join(steps).removesuffix("&&"))
-        used.append((await secrets())["cluster-secret"])
-        assert "is left from the last replacement" in await refused(printed("Replace a secret"))
-        await run(removal)
-        await run(printed("Replace a secret"))
-    assert list(await secrets()) == ["cluster-secret"]
-    used.append((await secrets())["cluster-secret"])
-    assert len(set(used)) == 3, "a secret has come back"
+        for _ in range(2):
+            replaced.append((await secrets())["cluster-secret"])
+            await run(printed("Replace a secret"))
+        assert "is left from the last replacement" in await refused(f"{UPGRADE} --set clusterSecret.secondary=true")
+        await run(f"helm rollback relay && {ROLLOUT} && {UPGRADE} && {ROLLOUT}")
+    assert len({*replaced, *(await secrets()).values()}) == 4, "a secret has come back"
     await load.check()
 
 

@@ -69,6 +69,32 @@ async def test_scale_down_without_room():
     lost_nodes_are()
 
 
+async def largest_mailboxes():
+    """The four largest mailboxes of each pod, with their sizes."""
+    listed = [await run(f"kubectl exec {NAME}-{index} -- waystation admin --json mailboxes --fresh") for index in range(3)]
+    return [json.loads(text)["mailboxes"][:4] for text in listed]
+
+
+async def test_restart_without_the_api_server():
+    """Pods that are 60% full and get no answer from Kubernetes restart in turn. No blob moves, and none is refused."""
+    await release.remove()
+    await sync(3, settings={"RELAY_MAX_STORAGE_BYTES": "4MiB", "RELAY_FAIR_SHARING": False})
+    written = {box: blobs for _ in range(4) for box, blobs in (await release.store_at_each_pod(size=62_500)).items()}
+    before, address = await largest_mailboxes(), await release.service()
+    cut = "INPUT --source 10.244.0.0/16 --protocol tcp --dport 6443 --jump DROP"
+    await run(f"iptables --insert {cut}")
+    try:
+        async with Load(fixed(address)) as load:
+            await run(f"kubectl rollout restart statefulset/{NAME} && {ROLLOUT}")
+        assert int((await run("iptables --list INPUT 1 --verbose --numeric --exact")).split()[0]), "no pod was cut off"
+    finally:
+        await run(f"iptables --delete {cut}")
+    assert await largest_mailboxes() == before
+    await release.read(written, address)
+    await load.check()
+    lost_nodes_are()
+
+
 @pytest.mark.parametrize("version", released.VERSIONS)
 async def test_sync_over_the_released_chart(version, tmp_path):
     """A release's chart and image are upgraded under load, and keep their secrets. Then a node leaves and returns."""

@@ -6,6 +6,7 @@ httpRoute:
       namespace: gateways
       sectionName: https
   hostnames: [relay.example]
+  timeouts: {request: 90s}
 service:
   appProtocol: kubernetes.io/ws
 settings:

@@ -50,8 +50,8 @@
 {{- end -}}
 
 {{/*
-Helm 4 leaves a key in a Secret if `kubectl patch` has written it. A secondary key that no pod mounts is therefore the secret
-that was replaced last, and must not become the next one.
+Helm removes no key from a generated Secret. A secondary key that no pod mounts may therefore be the secret that was replaced
+last, and must not become the next one.
 */}}
 {{- define "waystation.check.liveRetiredSecrets" -}}
 {{- $volumes := include "waystation.liveStatefulSet" . | fromJson | dig "spec" "template" "spec" "volumes" list }}

@@ -14,6 +14,9 @@ spec:
     # Mailbox clients use any path.
     - matches:
         - path: {type: PathPrefix, value: /}
+      {{- with .timeouts }}
+      timeouts: {{ toJson . }}
+      {{- end }}
       backendRefs:
         - name: {{ include "waystation.fullname" $ }}
           port: {{ int $.Values.service.port }}

@@ -34,6 +34,8 @@ kind: Job
 metadata:
   {{- include "waystation.metadata" (dict "root" . "name" $name "annotations" (merge (dict "argocd.argoproj.io/hook" "Sync") $early)) | nindent 2 }}
 spec:
+  # A pod that cannot start never fails its Job, and Argo CD would put off all later syncs for it.
+  activeDeadlineSeconds: 300
   ttlSecondsAfterFinished: 300
   template: {{- toYaml $pod | nindent 4 }}
 {{- end }}
