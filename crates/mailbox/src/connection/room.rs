@@ -137,7 +137,7 @@ impl Room {
         let work = &self.parts.context.metrics.work;
         match put {
             Ok((Put::Stored(_), _)) => work.served(Work::Blobs),
-            Err(BlobRefusal::DiskFull) => work.failed(Work::Blobs, &"the disk is full"),
+            Err(BlobRefusal::DiskFull) => work.failed(Work::Blobs, "the disk is full"),
             Err(BlobRefusal::StoreFull) => work.limited(Work::Blobs, "they exceed RELAY_MAX_STORAGE_BYTES"),
             _ => {}
         }
