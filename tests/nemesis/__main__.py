@@ -47,6 +47,7 @@ def argument_parser():
     add("--loss", type=float, default=Plan.loss, help="percent of the packets that the lines between regions lose")
     add("--mbit", type=float, default=Plan.mbit, help="Mbit/s in each direction of a line between regions")
     add("--users", type=int, default=0, help="begin on stores that have a history with so many users")
+    add("--small-stores", action="store_true", help="give the nodes so little room that blobs keep moving")
     add("--rate", type=int, default=40, help="blobs a second")
     add("--churners", type=int, default=2, help="clients that store, purge and look without a pause")
     add("--messages", type=int, default=10_000, help="small messages of the load `library`, half in each direction")
@@ -76,7 +77,8 @@ def plan_of(options):
     binary = provided("tools/binary.sh")
     old_binary = provided("with-release.sh", "--print").resolve() if options.setup.endswith("mixed") else None
     lines = {"mbit": options.mbit, "regions": options.regions, "loss": options.loss}
-    return Plan(binary, options.setup, nodes, options.skew, old_binary, settings, users=options.users, **lines)
+    stores = {"users": options.users, "small_stores": options.small_stores}
+    return Plan(binary, options.setup, nodes, options.skew, old_binary, settings, **stores, **lines)
 
 
 def faults_of(options):
@@ -114,6 +116,8 @@ def exercise(testbed, faults, options):
     health.heal(testbed)
     time.sleep(max(0, calm_until - time.monotonic()))
     load.stop()
+    if options.small_stores:
+        health.check_moves(testbed)
     load.visit_everything()
     time.sleep(2)
     health.check_at_rest(testbed, usage_before)

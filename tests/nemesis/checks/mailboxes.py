@@ -161,7 +161,8 @@ class Blobs:
         """A purge may take whatever was sent before its answer, and a wipe whatever may have been on that disk."""
         run, sent, purges = self._run, self._sends[stored["blob"]][0]["t"], self._purges[stored["box"]]
         moves = [event for event in run.of["evacuated"] if event["t"] > stored["t"]]
-        holders = run.cluster_of if moves else [stored["node"]]
+        may_move = moves or any(node.get("moves_blobs") for node in run.of["node"])
+        holders = run.cluster_of if may_move else [stored["node"]]
         if any(purge.answered >= sent for purge in purges) or any(run.was_wiped(node, sent) for node in holders):
             return
         # An evacuation writes the blob anew, on a node whose backup lacks it.

@@ -65,6 +65,14 @@ def heal(testbed):
         history.trouble(f"the cluster is not whole {WHOLE_SECONDS} s after healing", testbed.describe_views())
 
 
+def check_moves(testbed):
+    """A run with small stores proves nothing unless blobs have moved. A node counts its moves since its last start."""
+    moves = sum(node.series().get("waystation_offload_blobs_rebalanced_total", 0) for node in testbed.nodes)
+    testbed.history.say(f"at least {moves:.0f} blobs have moved between nodes")
+    if not moves:
+        testbed.history.trouble("the run did too little to mean anything", "no blob has moved")
+
+
 def check_at_rest(testbed, before=None):
     """Checks nodes that have no clients any more. `before` is their usage before the faults, to compare with."""
     ended = _ended_nodes(testbed)

@@ -54,6 +54,7 @@ class Plan:
     regions: int = 3
     loss: float = 0
     users: int = 0
+    small_stores: bool = False
 
     def is_release_before(self, *version: int) -> bool:
         """Whether there is an old binary, and it is from before this version."""
@@ -127,11 +128,17 @@ class Testbed:
         machine = self.network.add_machine(f"n{len(self.all_nodes_ever) + 1}")
         if self.lines:
             self.lines.connect(machine, cluster)
-        settings = self._settings[cluster] | self.plan.settings
         databases = self.databases if cluster == self.database_cluster else []
         database = min(databases, key=lambda database: len(self.users(database)), default=None)
+        settings = dict(self._settings[cluster])
+        if self.plan.small_stores:
+            # Stores of different sizes fill at different speeds, so that one is always clearly emptier than another.
+            mib = 4 ** databases.index(database) if database else 2 ** ((len(self.all_nodes_ever) + 1) % 5)
+            settings |= {"RELAY_MAX_STORAGE_BYTES": f"{mib}MiB", "RELAY_FEDERATION_OFFLOAD_THRESHOLD": "0.005"}
+        settings |= self.plan.settings
         node = Node(machine, cluster, self.binaries[cluster], self._folder, settings, database)
-        self.history.note("node", node=node.name, cluster=cluster, database=database and database.name)
+        self.history.note("node", node=node.name, cluster=cluster, database=database and database.name,
+                          moves_blobs=self.plan.small_stores)
         self.all_nodes_ever.append(node)
         self.nodes.append(node)
         self._publish_addresses()
