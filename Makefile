@@ -171,7 +171,7 @@ release-test: ## test the release steps against a local registry (needs root)
 	tests/release/run.sh
 
 ##@ Long tests and benchmarks
-.PHONY: nemesis disasters soak crowd overload population torture failovers evacuation moves upgrade client-upgrade push-burst image-test fuzz bench client-bench attachment-bench
+.PHONY: nemesis disasters soak crowd overload population fill torture failovers evacuation moves upgrade client-upgrade push-burst image-test fuzz bench client-bench attachment-bench
 
 nemesis: ## test a cluster under partitions and crashes (see tests/nemesis/README.md)
 	$(PYTHON) tests.nemesis --setup $(NEMESIS_SETUP) --load $(NEMESIS_LOAD) \
@@ -195,6 +195,9 @@ overload: $(OPTIMISED) ## measure a cluster at five times its capacity, as root 
 
 population: $(OPTIMISED) ## measure restarts, erasures and pushes with a million users, as root (POPULATION_OPTIONS)
 	$(WITH_OPTIMISED) $(PYTHON) tests.population $(POPULATION_OPTIONS)
+
+fill: $(OPTIMISED) ## measure how full a cluster gets when all clients write through one node (FILL_OPTIONS)
+	$(WITH_OPTIMISED) $(PYTHON) tests.fill $(FILL_OPTIONS)
 
 torture: ## test that no blob is lost as nodes crash, join and leave (TORTURE_ROUNDS)
 	TORTURE_ROUNDS=$(TORTURE_ROUNDS) scripts/test.sh --test it mailbox::torture -- --nocapture --test-threads 1
