@@ -138,12 +138,12 @@ async fn a_node_refuses_a_copy_of_a_message_that_another_node_of_its_store_has_o
     assert_eq!(outcome().await, MailMoveOutcome::Moving);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_offers_nothing_while_another_of_its_store_has_the_lease() {
     let [(parts, a), (_, b)] = siblings();
     one_blob(&parts).await;
     let _moving = a.lease.acquire().await.unwrap();
-    b.relieve(true).await.unwrap();
+    assert!(tokio::time::timeout(std::time::Duration::from_secs(60), b.relieve(true)).await.is_err());
     assert_eq!(a.journal.entries().await.unwrap(), []);
     a.relieve(true).await.unwrap();
     assert_eq!(b.journal.entries().await.unwrap().len(), 1);
