@@ -6,7 +6,7 @@
 use waystation::domain::principal::Principal;
 
 use super::commands::{NEW, OLD, OPERATOR, fails, warns};
-use crate::support::admin::printed;
+use crate::support::admin::{printed, run};
 use crate::support::backends::{apply, on_both_backends};
 use crate::support::cluster::live_nodes_are;
 use crate::support::federation::{federation_settings, is_federated};
@@ -111,6 +111,9 @@ async fn a_restarted_region_waits_for_the_erasures_of_an_older_one() {
     let settings = [federation_settings("eu", &here, &to_us), own].concat();
     let eu = TestNode::named("eu", "newer", "", &settings).await;
     TestMailbox::proven(eu.public, NEW).await.store("m", &proven_id(OLD), b"x").await;
+    // A new region erases no key until it has caught up with the others.
+    let erases = async || run(admin, &["erase", &proven_id(3)]).await.status.success();
+    until_async("the older region has caught up", erases).await;
     eu.stop().await;
     fails(admin, &["erase", &proven_id(OLD)], &to_eu).await;
     assert_eq!(TestNode::named("eu", "newer", "", &settings).await.count_blobs(), 0);
