@@ -23,7 +23,7 @@ use waystation_domain::ids::StoreId;
 use waystation_domain::mailbox::charge;
 use waystation_domain::offload::StorageCapacity;
 use waystation_platform::time;
-use waystation_store::{StoreError, TransferBlob};
+use waystation_store::{PageLimit, StoreError, TransferBlob};
 
 /// Why blobs move.
 #[derive(Clone, Copy)]
@@ -78,6 +78,9 @@ impl Offload {
             let mut oldest = self.store.blobs.oldest(after, u8::MAX, BATCH, self.context.moment()).await?;
             has_skipped |= oldest.blobs.iter().any(|blob| waiting.contains(&blob.mailbox));
             oldest.blobs.retain(|blob| !waiting.contains(&blob.mailbox) && (is_evacuation || may_move(blob)));
+            if after.is_some() && !is_evacuation {
+                self.keep_order(&mut oldest.blobs).await?;
+            }
             let is_done = self.distribute(oldest.blobs, neighbours, purpose, here, &lease).await?;
             report(self.store.blobs.usage().await?.blobs);
             let Some(next) = oldest.next.filter(|_| is_done) else { return Ok(()) };
@@ -86,6 +89,21 @@ impl Offload {
             }
             after = Some(next);
         }
+    }
+
+    /// Leaves out the mailboxes that have an earlier blob in this store, which was passed over or has moved here since.
+    /// The readers at a target would not know that they must wait for it.
+    async fn keep_order(&self, blobs: &mut Vec<TransferBlob>) -> Result<(), StoreError> {
+        let ordered = blobs.iter().filter(|blob| !blob.mailbox.is_attachment());
+        let first: HashMap<_, _> = ordered.rev().map(|blob| (blob.mailbox, blob.position)).collect();
+        let (one, at) = (PageLimit { blobs: 1, ..BATCH }, self.context.moment());
+        let pages = first.keys().map(|mailbox| self.store.blobs.page(*mailbox, None, one, at));
+        for ((mailbox, position), page) in first.iter().zip(try_join_all(pages.collect::<Vec<_>>()).await?) {
+            if page.blobs.first().is_some_and(|oldest| oldest.position < *position) {
+                blobs.retain(|blob| blob.mailbox != *mailbox);
+            }
+        }
+        Ok(())
     }
 
     /// Returns the neighbours in service that have room, and that are clearly emptier than `here` if that is given.

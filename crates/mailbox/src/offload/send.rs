@@ -164,13 +164,11 @@ impl Offload {
         });
         // If earlier blobs of a mailbox have gone to other stores, this one must tell its readers to wait for them.
         let (moves, mut seen) = (&self.store.moves, HashSet::new());
-        let changing = moving.iter_mut().zip(blobs).filter(|(_, TransferBlob { mailbox, position, .. })| {
-            position.rank == 0 && seen.insert(*mailbox) && moves.targets.get(mailbox).as_ref() != Some(store)
-        });
-        let changing: Vec<_> = changing.collect();
+        let mut is_first = |blob: &TransferBlob| blob.position.rank == 0 && seen.insert(blob.mailbox);
+        let first: Vec<_> = moving.iter_mut().zip(blobs).filter(|(_, blob)| is_first(blob)).collect();
         let earlier =
-            try_join_all(changing.iter().map(|(_, blob)| self.store.earlier_moves(blob.mailbox)).collect::<Vec<_>>());
-        for ((moving, blob), earlier) in changing.into_iter().zip(earlier.await?) {
+            try_join_all(first.iter().map(|(_, blob)| self.store.earlier_moves(blob.mailbox)).collect::<Vec<_>>());
+        for ((moving, blob), earlier) in first.into_iter().zip(earlier.await?) {
             let elsewhere = earlier.into_iter().filter(|(other, _)| other != store);
             moving.earlier = elsewhere.map(|(_, entry)| encode_forwarded(blob.mailbox, entry)).collect();
         }
