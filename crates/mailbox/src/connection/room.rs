@@ -27,8 +27,9 @@ use waystation_wire::vauchi::payload::RoomQuery;
 /// A put with these limits stores nothing. It still recognizes a repeat, and deletes expired blobs of the mailbox.
 const PROBE: Quota = Quota { blobs: Some(0), ..Quota::UNLIMITED };
 
-/// How long a blob waits while others move out of a full store, and how often it looks for room meanwhile.
-const MOVES_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a blob waits while others move out of a full store, and how often it looks for room meanwhile. The
+/// waiting blobs compete for that room, so one of them may wait much longer than the others.
+const MOVES_TIMEOUT: Duration = Duration::from_secs(10);
 const MOVES_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A blob that needs room.
