@@ -20,10 +20,14 @@ from tests.soak.phone import Phone
 SETUPS = {"equal": (1, 1, 1), "sizes": (0.25, 1, 2), "databases": (1, 2, 1), "mixed": (1, 1, 1)}
 CLIENTS, BLOB_BYTES = 100, 50_000
 FULL_ENOUGH = 0.8
+MOVES = "waystation_offload_blobs_rebalanced_total"
 
 
-def start(setup: str, mib: int, running: ExitStack) -> list[Node]:
-    """With `databases`, the first and the third node share one. In `mixed`, the third runs the last release."""
+def start(setup: str, mib: int, running: ExitStack) -> list[list[Node]]:
+    """Returns the nodes of each store.
+
+    With `databases`, the first and the third node share one. In `mixed`, the third runs the last release.
+    """
     folder = Path(running.enter_context(tempfile.TemporaryDirectory(prefix="waystation-fill-")))
     nodes = [Node(f"n{number}", "default", folder) for number in range(3)]
     databases = [running.enter_context(running_database()) for _ in range(2 if setup == "databases" else 0)]
@@ -42,7 +46,7 @@ def start(setup: str, mib: int, running: ExitStack) -> list[Node]:
         processes.append(running.enter_context(node.start(binary, settings)))
     for node, process in zip(nodes, processes, strict=True):
         node.wait_until_ready(process)
-    return nodes[: len(databases) or 3]
+    return [nodes[::2], nodes[1::2]] if databases else [[node] for node in nodes]
 
 
 async def connected(phone: Phone, node: Node) -> Phone:
@@ -50,9 +54,9 @@ async def connected(phone: Phone, node: Node) -> Phone:
     return phone
 
 
-async def measure(stores: list[Node], capacity: float, bytes_per_second: float) -> bool:
-    """Prints the figures, and returns whether they meet the targets. `stores` has one node of each store."""
-    senders = [await connected(Phone(number), stores[0]) for number in range(CLIENTS)]
+async def measure(stores: list[list[Node]], capacity: float, bytes_per_second: float) -> bool:
+    """Prints the figures, and returns whether they meet the targets."""
+    senders = [await connected(Phone(number), stores[0][0]) for number in range(CLIENTS)]
     recipients = [Phone(CLIENTS + number) for number in range(CLIENTS)]
     filler, refusals, waits = os.urandom(BLOB_BYTES - 4), list[tuple[str, int]](), list[float]()
     begun = time.monotonic()
@@ -71,14 +75,14 @@ async def measure(stores: list[Node], capacity: float, bytes_per_second: float) 
         return count
 
     async def read(number: int, count: int) -> None:
-        recipient = await connected(recipients[number], stores[number % len(stores)])
+        recipient = await connected(recipients[number], stores[number % len(stores)][-1])
         for expected in range(count):
             await recipient.fetch(expected.to_bytes(4) + filler)
 
     counts = await asyncio.gather(*map(write, range(CLIENTS)))
     speed, (reason, before) = sum(counts) * BLOB_BYTES / (time.monotonic() - begun), refusals[0]
     full = before * (BLOB_BYTES + 512) / capacity
-    first, *others = (node.metric("waystation_offload_blobs_rebalanced_total") for node in stores)
+    first, *others = (sum(node.metric(MOVES) for node in store) for store in stores)
     print(f"  at {speed / 1e6:.1f} MB/s, the first refusal ({reason}) came when the cluster was {full:.1%} full")
     print(f"  99% of the blobs were stored within {sorted(waits)[len(waits) * 99 // 100] * 1000:.0f} ms")
     print(f"  of {sum(counts):,} blobs, {first:,.0f} left the first store, and {sum(others):,.0f} moved again")
