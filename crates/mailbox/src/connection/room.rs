@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::TryFutureExt;
-use tokio::sync::{Mutex, MutexGuard};
+use tokio::sync::{Mutex, MutexGuard, Semaphore};
 use tokio::time::Instant;
 
 use super::address_share::{AddressShare, Writer};
@@ -27,10 +27,12 @@ use waystation_wire::vauchi::payload::RoomQuery;
 /// A put with these limits stores nothing. It still recognizes a repeat, and deletes expired blobs of the mailbox.
 const PROBE: Quota = Quota { blobs: Some(0), ..Quota::UNLIMITED };
 
-/// How long a blob waits while others move out of a full store, and how often it looks for room meanwhile. The
-/// waiting blobs compete for that room, so one of them may wait much longer than the others.
+/// How long a blob waits while others move out of a full store. Clients give up on an answer after 15 seconds.
 const MOVES_TIMEOUT: Duration = Duration::from_secs(10);
-const MOVES_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How many of the waiting blobs look for room, and how often. If all did, their reads would starve the moves.
+const LOOKING: usize = 4;
+const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A blob that needs room.
 pub struct Wanted {
@@ -57,15 +59,21 @@ pub struct Room {
     addresses: AddressShare,
     /// Keeps two puts from deciding on the same counts. The locks are striped by the first byte of the mailbox's key.
     deciding: [Mutex<()>; 256],
+    /// The queue of the blobs that wait while others move away. Those with a permit look for room.
+    looking: Semaphore,
     /// The size of the last blob for which the store had no room.
     pub refused_bytes: AtomicU64,
 }
 
 impl Room {
     pub fn new(parts: &Parts) -> Self {
-        let (addresses, deciding) =
-            (AddressShare::new(parts.context.config.ttl), std::array::from_fn(|_| Mutex::new(())));
-        Self { parts: parts.clone(), addresses, deciding, refused_bytes: AtomicU64::default() }
+        Self {
+            parts: parts.clone(),
+            addresses: AddressShare::new(parts.context.config.ttl),
+            deciding: std::array::from_fn(|_| Mutex::new(())),
+            looking: Semaphore::new(LOOKING),
+            refused_bytes: AtomicU64::default(),
+        }
     }
 
     /// Decides whether a blob has room. It stays reserved until the result is dropped.
@@ -103,14 +111,18 @@ impl Room {
     where
         Attempt: Future<Output = Result<T, BlobRefusal>>,
     {
-        let (offloads, begun) = (&self.parts.store.offloads, Instant::now());
+        let (offloads, begun, mut permit) = (&self.parts.store.offloads, Instant::now(), None);
         loop {
-            let is_last = offloads.last().is_some_and(|round| round.begun >= begun) || begun.elapsed() > MOVES_TIMEOUT;
+            let is_last = offloads.last().is_some_and(|round| round.begun >= begun) || begun.elapsed() >= MOVES_TIMEOUT;
             match attempt().await {
                 Err(BlobRefusal::StoreFull | BlobRefusal::FairShare) if !is_last => offloads.request(),
                 result => return result,
             }
-            offloads.wait(begun, MOVES_INTERVAL).await;
+            let wait = if permit.is_some() { LOOK_INTERVAL } else { MOVES_TIMEOUT.saturating_sub(begun.elapsed()) };
+            tokio::select! {
+                _ = offloads.wait(begun, wait) => {}
+                granted = self.looking.acquire(), if permit.is_none() => permit = granted.ok(),
+            }
         }
     }
 

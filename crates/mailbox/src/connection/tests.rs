@@ -6,13 +6,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use futures::{FutureExt, poll};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use tempfile::TempDir;
 use tokio::runtime::Builder;
 use tokio::task::yield_now;
+use tokio::time::{Instant, sleep};
 
 use super::room::Wanted;
 use super::*;
@@ -92,6 +93,31 @@ async fn a_blob_that_no_store_would_take_is_too_large() {
         put_from(&connections, Ipv4Addr::LOCALHOST.into(), huge, Quota::UNLIMITED).await,
         Err(BlobRefusal::Size)
     );
+}
+
+/// No round of moves ever ends at this node, so it seems to be moving blobs away all the time.
+#[tokio::test(start_paused = true)]
+async fn blobs_queue_for_the_room_that_moves_make_and_are_refused_before_their_senders_give_up() {
+    let (blobs, records) = memory();
+    let mut context = context(records.clone());
+    let quota = Quota { total_bytes: 6 * charge(0), ..Quota::UNLIMITED };
+    context.terms = Arc::new(Terms { quota, is_fair: false, ..**context.terms.load() }).into();
+    let parts = Parts::new(context, &blobs, &records);
+    tokio::spawn(parts.senders.clone().run());
+    let (connections, full, begun) = (connections(&parts), MailboxKey([0; 32]), Instant::now());
+    let put = async |blob| put_from(&connections, Ipv4Addr::LOCALHOST.into(), blob, quota).await;
+    for number in 0..6 {
+        assert!(matches!(put(blob(full, &number.to_string())).await, Ok(Put::Stored(_))));
+    }
+    let waiting = join_all((1..=30).map(async |number| {
+        sleep(Duration::from_millis(number.into())).await;
+        put(blob(MailboxKey([number; 32]), "waiting")).await.map(drop)
+    }));
+    let moves = sleep(Duration::from_secs(3)).then(|()| parts.store.purge(full, Millis(u64::MAX)));
+    let (results, _) = tokio::join!(waiting, moves);
+    assert_eq!(results[..9].iter().flatten().count(), 6, "{results:?}");
+    assert_eq!(results[9..], [Err(BlobRefusal::StoreFull); 21]);
+    assert!((10..15).contains(&begun.elapsed().as_secs()), "{:?}", begun.elapsed());
 }
 
 #[tokio::test]
