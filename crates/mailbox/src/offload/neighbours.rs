@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::journal::{JournalEntry, item};
 use super::place::{Candidate, choose};
-use super::select::{BATCH, may_move};
+use super::select::may_move;
 use super::send::{Sent, Transfer};
 use super::{Devices, Offload};
 use crate::local_store::{LeaseGuard, Target};
@@ -24,6 +24,9 @@ use waystation_domain::mailbox::charge;
 use waystation_domain::offload::StorageCapacity;
 use waystation_platform::time;
 use waystation_store::{PageLimit, StoreError, TransferBlob};
+
+/// Each batch waits for several round trips and commits in both stores, so smaller ones could not keep up with clients.
+const BATCH: PageLimit = PageLimit { blobs: 256, bytes: 4 << 20 };
 
 /// Why blobs move.
 #[derive(Clone, Copy)]
@@ -93,10 +96,10 @@ impl Offload {
 
     /// Leaves out the mailboxes that have an earlier blob in this store, which was passed over or has moved here since.
     /// The readers at a target would not know that they must wait for it.
-    async fn keep_order(&self, blobs: &mut Vec<TransferBlob>) -> Result<(), StoreError> {
+    pub(super) async fn keep_order(&self, blobs: &mut Vec<TransferBlob>) -> Result<(), StoreError> {
         let ordered = blobs.iter().filter(|blob| !blob.mailbox.is_attachment());
         let first: HashMap<_, _> = ordered.rev().map(|blob| (blob.mailbox, blob.position)).collect();
-        let (one, at) = (PageLimit { blobs: 1, ..BATCH }, self.context.moment());
+        let (one, at) = (PageLimit { blobs: 1, bytes: 1 }, self.context.moment());
         let pages = first.keys().map(|mailbox| self.store.blobs.page(*mailbox, None, one, at));
         for ((mailbox, position), page) in first.iter().zip(try_join_all(pages.collect::<Vec<_>>()).await?) {
             if page.blobs.first().is_some_and(|oldest| oldest.position < *position) {

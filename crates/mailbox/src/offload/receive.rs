@@ -1,6 +1,5 @@
 //! Accepts blobs that federated clusters offer, and those that other nodes of this cluster move here.
 
-use std::collections::HashMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -97,7 +96,6 @@ impl Offload {
             self.import_entries(&moving.iter().flat_map(|blob| blob.earlier.clone()).collect::<Vec<_>>()).await?;
         }
         let at = self.context.moment();
-        let mut purged = HashMap::<MailboxKey, Millis>::new();
         let mut last = Stamp::default();
         let sources: Vec<_> =
             moving.iter().map(|blob| StorageCapacity { used: blob.source_used, max: blob.source_max }).collect();
@@ -120,32 +118,21 @@ impl Offload {
                 // them on the other node too.
                 self.store.add_device(&device.0, &device.1).await?;
             }
-            let until = match purged.get(&blob.mailbox) {
-                Some(until) => *until,
-                None => self.purges.purged_until(&blob.mailbox, client.as_deref()).await?,
-            };
-            purged.insert(blob.mailbox, until);
-            let is_purged = blob.position.id.time() <= until;
-            taking.push(Some((blob, client, is_purged)));
+            taking.push(Some((blob, client)));
         }
-        let existing = match from {
-            Origin::Node if rebalances => {
-                let asked = taking.iter().map(|one| self.as_returning(one.as_ref().map(|(blob, ..)| blob)));
-                try_join_all(asked.collect::<Vec<_>>()).await?
-            }
-            Origin::Node => Vec::new(),
-            Origin::Cluster | Origin::LeavingCluster => {
-                let known =
-                    taking.iter().map(|one| one.as_ref().map(|(blob, ..)| (blob.mailbox, blob.position.id.message())));
-                self.existing_copies(known).await
-            }
-        };
+        let staying = taking.iter().map(async |one| match one {
+            Some((blob, client)) => self.must_stay(blob, client.as_deref(), rebalances).await,
+            None => Ok(false),
+        });
+        let staying = try_join_all(staying.collect::<Vec<_>>()).await?;
+        let known = taking.iter().map(|one| one.as_ref().map(|(blob, _)| (blob.mailbox, blob.position.id.message())));
+        let existing = if from == Origin::Node { Vec::new() } else { self.existing_copies(known).await };
         // This is read after the blobs have arrived. So of two clusters that offer each other a message, at least one
         // finds its own offer here.
         let offered = &self.journal.offered().await?;
         let mut capacity = self.capacity().await?;
         let mut existing = existing.into_iter();
-        let taken = join_all(taking.into_iter().zip(sources).map(|(taking, source)| {
+        let taken = join_all(taking.into_iter().zip(sources).zip(staying).map(|((taking, source), must_stay)| {
             let existing = existing.next().unwrap_or_default();
             let fits = taking.as_ref().is_some_and(|(blob, ..)| {
                 let bytes = charge(blob.body.len());
@@ -157,13 +144,10 @@ impl Offload {
             async move {
                 match taking {
                     None => (MailMoveOutcome::Unfit, None),
-                    // The purge time is by this node's clock, which may differ from that of the blob's node. So the
-                    // blob is only refused; its node gets the purge itself.
-                    Some((.., true)) => (MailMoveOutcome::Moving, None),
-                    Some((blob, ..)) if offered.contains(blob.mailbox, blob.position.id.message()) => {
+                    Some((blob, _)) if must_stay || offered.contains(blob.mailbox, blob.position.id.message()) => {
                         (MailMoveOutcome::Moving, None)
                     }
-                    Some((blob, client, false)) => {
+                    Some((blob, client)) => {
                         self.import(blob, client.as_deref(), fits, existing, from).await.unwrap_or_else(|error| {
                             self.context.store_failed("import", &error);
                             (MailMoveOutcome::Failed, None)
@@ -175,12 +159,17 @@ impl Offload {
         Ok(taken.await)
     }
 
-    /// Treats a blob that has moved away from this store like one that is still moving, so that it never returns just
-    /// to even out the stores.
-    async fn as_returning(&self, blob: Option<&TransferBlob>) -> Result<ExistingCopies, StoreError> {
-        let Some(TransferBlob { mailbox, position, .. }) = blob else { return Ok(ExistingCopies::Nothing) };
-        let states = self.store.blobs.message_states(*mailbox, vec![position.id.message()], self.context.moment());
-        Ok(if states.await? == [MessageState::Forwarded] { ExistingCopies::Moving } else { ExistingCopies::Nothing })
+    /// Whether a blob must stay where it is, because it may be purged or would only return to even out the stores.
+    async fn must_stay(&self, blob: &TransferBlob, client: Option<&str>, rebalances: bool) -> Result<bool, StoreError> {
+        let (mailbox, id) = (blob.mailbox, blob.position.id);
+        // The purge time is by this node's clock, which may differ from that of the blob's node. So the blob is only
+        // refused; its node gets the purge itself.
+        let is_purged = id.time() <= self.purges.purged_until(&mailbox, client).await?;
+        if is_purged || !rebalances {
+            return Ok(is_purged);
+        }
+        let states = self.store.blobs.message_states(mailbox, vec![id.message()], self.context.moment());
+        Ok(states.await? == [MessageState::Forwarded])
     }
 
     /// Whether accepting a blob of `bytes` would only force this store to offload one of its own, although the offering

@@ -119,6 +119,18 @@ async fn one_blob(parts: &Parts) -> TransferBlob {
 }
 
 #[tokio::test]
+async fn no_blob_moves_to_a_neighbour_while_an_earlier_one_of_its_mailbox_stays() {
+    let [(parts, offload), _] = siblings();
+    fill(&parts, 3, BlobHeader::encode("s")).await;
+    let all = parts.store.blobs.oldest(None, 0, BATCH, parts.context.moment()).await.unwrap().blobs;
+    for (selected, moving) in [(&all[..2], 2), (&all[1..], 0)] {
+        let mut blobs = selected.to_vec();
+        offload.keep_order(&mut blobs).await.unwrap();
+        assert_eq!(blobs.len(), moving);
+    }
+}
+
+#[tokio::test]
 async fn a_node_refuses_blobs_that_come_from_its_own_store() {
     let [(parts, a), (_, b)] = siblings();
     let transfer = Transfer { blobs: &[one_blob(&parts).await], devices: &super::Devices::new(), here: None };
