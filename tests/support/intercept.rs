@@ -1,6 +1,7 @@
 //! Intercepts the frames between a node's links and its services, so that a test can watch, drop or answer them.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -115,6 +116,7 @@ struct Pages {
     service: Arc<dyn MailboxHandler>,
     before: Box<Before>,
     is_older: bool,
+    loses_answer: AtomicBool,
 }
 
 /// Makes a node await `before` each time before it serves a page of blobs. With `is_older`, the pages lack the fields
@@ -125,7 +127,15 @@ pub fn pages(
     before: impl Fn(&PullRequest) -> BoxFuture<'static, ()> + Send + Sync + 'static,
 ) {
     let service = node.node().cluster.links.mailbox_handler().unwrap();
-    replace_mailbox_handler(node, Arc::new(Pages { service, before: Box::new(before), is_older }));
+    let pages = Pages { service, before: Box::new(before), is_older, loses_answer: false.into() };
+    replace_mailbox_handler(node, Arc::new(pages));
+}
+
+/// Makes a node store the next blobs that another one moves to it, but answer for none of them.
+pub fn lose_answer_to_move(node: &TestNode) {
+    let service = node.node().cluster.links.mailbox_handler().unwrap();
+    let pages = Pages { service, before: Box::new(|_| async {}.boxed()), is_older: false, loses_answer: true.into() };
+    replace_mailbox_handler(node, Arc::new(pages));
 }
 
 impl MailboxHandler for Pages {
@@ -140,7 +150,8 @@ impl MailboxHandler for Pages {
     }
 
     fn store_moved(&self, blobs: Vec<MailMoving>) -> BoxFuture<'static, Vec<MailMoved>> {
-        self.service.store_moved(blobs)
+        let is_lost = self.loses_answer.swap(false, Ordering::Relaxed);
+        self.service.store_moved(blobs).map(move |answers| if is_lost { Vec::new() } else { answers }).boxed()
     }
 
     fn store_offered(&self, blobs: Vec<MailMoving>) -> BoxFuture<'static, Vec<MailMoved>> {

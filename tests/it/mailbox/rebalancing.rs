@@ -2,6 +2,7 @@
 
 use crate::support::cluster::{all_meet, all_settle, heal, kill, split};
 use crate::support::federation::two_clusters;
+use crate::support::intercept::lose_answer_to_move;
 use crate::support::offload::{
     BLOBS_KEPT, BODY, HUGE_STORAGE, NO_REBALANCING, STORAGE, THRESHOLD, acknowledge, blobs, fill, knows_of, read,
 };
@@ -79,6 +80,35 @@ async fn later_blobs_wait_while_the_node_with_the_earlier_ones_is_away() {
     recipient.settle().await;
     heal(&nodes).await;
     expect_in_order(&mut recipient, 30).await;
+}
+
+#[tokio::test]
+async fn a_second_target_waits_for_the_earlier_blobs_at_the_first() {
+    let mut nodes = spread().await;
+    nodes.insert(0, nodes[0].join(&[HUGE_STORAGE]).await);
+    all_meet(&nodes).await;
+    // The first target is out of reach, so the next blobs go to the new node, which is now the first of the list.
+    nodes[1].block(&nodes[2]);
+    nodes[1].links_are(1).await;
+    fill(&nodes[1], 30, 5).await;
+    until("five more blobs have moved", || blobs(&nodes[0]) == 5).await;
+    nodes[1].unblock(&nodes[2]);
+    all_meet(&nodes).await;
+    split(&nodes).await;
+    let mut recipient = TestMailbox::quiet(nodes[0].public, &id('b')).await;
+    recipient.settle().await;
+    heal(&nodes).await;
+    expect_in_order(&mut recipient, 35).await;
+}
+
+#[tokio::test]
+async fn a_blob_whose_answer_was_lost_ends_up_in_one_store() {
+    let nodes = TestNode::start(&[STORAGE, THRESHOLD]).await.joined_by(1, &[HUGE_STORAGE]).await;
+    lose_answer_to_move(&nodes[1]);
+    fill(&nodes[0], 0, 10).await;
+    until("the offer is recovered", || rebalanced(&nodes[0]) == 1).await;
+    assert_eq!((nodes[0].count_blobs(), nodes[1].count_blobs()), (9, 1));
+    expect_in_order(&mut TestMailbox::quiet(nodes[0].public, &id('b')).await, 10).await;
 }
 
 #[tokio::test]
