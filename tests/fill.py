@@ -14,7 +14,7 @@ from pathlib import Path
 from tests.harness.database import running_database
 from tests.harness.node import Node
 from tests.harness.tools import provided
-from tests.soak.phone import Phone
+from tests.soak.phone import Phone, RefusedError
 
 # The size of each node's store, relative to the usual one. Clients write through the first.
 SETUPS = {"equal": (1, 1, 1), "sizes": (0.25, 1, 2), "databases": (1, 2, 1), "mixed": (1, 1, 1)}
@@ -50,8 +50,16 @@ def start(setup: str, mib: int, running: ExitStack) -> list[list[Node]]:
 
 
 async def connected(phone: Phone, node: Node) -> Phone:
-    await phone.connect(int(node.url.rpartition(":")[2]), None)
-    return phone
+    while True:
+        try:
+            await phone.connect(int(node.url.rpartition(":")[2]), None)
+        except RefusedError as refusal:
+            if refusal.retry_after is None:
+                raise
+            print(f"  {node.name} is overloaded, so a client comes back after {refusal.retry_after} s")
+            await asyncio.sleep(refusal.retry_after)
+        else:
+            return phone
 
 
 async def measure(stores: list[list[Node]], capacity: float, bytes_per_second: float) -> bool:

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 import secrets
 import socket
 import ssl
@@ -13,6 +14,15 @@ from tests.nemesis.clients.websocket import BINARY, CLOSE, PING, PONG, UPGRADE, 
 
 PHOTO_BYTES = 600_000
 SLOW_BYTES_PER_SECOND = 64_000
+
+
+class RefusedError(ConnectionError):
+    """A node has refused the upgrade. If it is overloaded, it says after how many seconds to come back."""
+
+    def __init__(self, head: bytes) -> None:
+        super().__init__(f"the node has refused the connection: {head!r}")
+        found = re.search(rb"\nretry-after: (\d+)", head)
+        self.retry_after = int(found[1]) if found else None
 
 
 class Phone:
@@ -38,7 +48,10 @@ class Phone:
             sock=plain, ssl=trust, server_hostname=host, limit=8192
         )
         self._writer.write(UPGRADE % b"/")
-        await self._reader.readuntil(b"\r\n\r\n")
+        head = await self._reader.readuntil(b"\r\n\r\n")
+        if not head.startswith(b"HTTP/1.1 101 "):
+            self.close()
+            raise RefusedError(head)
         self._send("Handshake", client_id=self.name, features=["answers", "raw"])
         await self._next("HandshakeAck")
 
