@@ -38,7 +38,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 pub struct KnownMessages {
     /// Messages that are acknowledged or purged, as far as any node remembers.
     pub acknowledged: HashSet<MessageKey>,
-    /// Positions of stored copies of the others, by store; `None` is that of this node.
+    /// Positions of stored copies of the others, by store; `None` is that of this node. A session takes those before its
+    /// cursors for delivered, so copies that have moved to their store and still wait for delivery are left out.
     pub copies: Vec<(Option<StoreId>, BlobPosition)>,
     /// Whether a live node may know a purge of these messages, and has not told this one yet.
     pub may_be_purged: bool,
@@ -160,7 +161,9 @@ impl Acks {
         };
         for ((message, state), has_tombstone) in messages.into_iter().zip(states).zip(tombstones) {
             match state {
-                MessageState::Live(position) if !has_tombstone => found.copies.push((None, position)),
+                MessageState::Live(position) if !has_tombstone => {
+                    found.copies.extend((!self.store.is_out_of_order(&mailbox, position)).then_some((None, position)));
+                }
                 MessageState::Absent | MessageState::Forwarded if !has_tombstone => {}
                 // A void deletion does not count as an acknowledgment. The blob may have moved to another store, which
                 // still keeps it for the key that owns the name.
@@ -253,22 +256,34 @@ fn record_id(mailbox: MailboxKey, message: MessageKey) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
-    use crate::context::tests::context_in;
+    use crate::connection::tests::memory;
+    use crate::context::tests::{context, context_in};
     use crate::parts::Parts;
     use waystation_cluster::Cluster;
+    use waystation_domain::mailbox::{Quota, SenderKey};
     use waystation_observe::metrics::Metrics;
     use waystation_runtime::supervisor::Supervisor;
-    use waystation_store::{Mailboxes, MemoryMailboxes, MemoryRecords, Records};
+    use waystation_store::Put;
+
+    #[tokio::test]
+    async fn a_copy_that_has_moved_here_is_listed_only_once_it_is_delivered() {
+        let (blobs, records) = memory();
+        let Parts { context, store, acks, .. } = Parts::new(context(records.clone()), &blobs, &records);
+        let blob = crate::attachments::blob(MailboxKey::blobs("r"), 0, SenderKey([1; 16]), "moved".into(), None);
+        let (mailbox, message, put) = (blob.mailbox, blob.message, blobs.put(blob, Quota::UNLIMITED, context.moment()));
+        let Ok(Put::Stored(id)) = put.await else { panic!("not stored") };
+        store.add_out_of_order(mailbox, BlobPosition { rank: 0, id });
+        assert_eq!(acks.look_up_here(mailbox, vec![message]).await.unwrap().copies, []);
+        store.mark_delivered(mailbox, vec![message]).await.unwrap();
+        assert_eq!(acks.look_up_here(mailbox, vec![message]).await.unwrap().copies.len(), 1);
+    }
 
     #[tokio::test]
     async fn a_look_up_does_not_spend_its_retries_on_a_silent_node() {
         let (cluster, silent) = Cluster::with_silent_node().await;
         let context = context_in(cluster, Metrics::new(), Supervisor::new());
-        let records: Arc<dyn Records> = Arc::new(MemoryRecords::new(1 << 20));
-        let blobs: Arc<dyn Mailboxes> = Arc::new(MemoryMailboxes::new());
+        let (blobs, records) = memory();
         let Parts { acks, .. } = Parts::new(context, &blobs, &records);
         let mailbox = MailboxKey::blobs("r");
         assert_eq!(acks.stores_that_know(mailbox).await, [StoreId::from(&silent.node)]);

@@ -18,7 +18,7 @@ mod recovery;
 mod refused_senders;
 mod room;
 #[cfg(test)]
-mod tests;
+pub mod tests;
 
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};

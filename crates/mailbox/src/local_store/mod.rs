@@ -191,6 +191,11 @@ impl LocalStore {
         }
     }
 
+    /// Whether a blob is such an arrival, and has not been delivered since.
+    pub fn is_out_of_order(&self, mailbox: &MailboxKey, position: BlobPosition) -> bool {
+        self.out_of_order.has(mailbox, position)
+    }
+
     /// Returns recent out-of-order arrivals of a mailbox that are still stored.
     pub async fn out_of_order_blobs(&self, mailbox: MailboxKey) -> Vec<BlobPosition> {
         let out_of_order = self.out_of_order.of(&mailbox, Instant::now());

@@ -49,6 +49,10 @@ impl OutOfOrderBlobs {
         }
     }
 
+    pub fn has(&self, mailbox: &MailboxKey, position: BlobPosition) -> bool {
+        self.state.lock().positions.get(mailbox).is_some_and(|positions| positions.contains(&position))
+    }
+
     /// Returns the positions of a mailbox's out-of-order blobs, sorted for delivery. They need sorting because a
     /// retried offer can make an earlier blob arrive last.
     pub fn of(&self, mailbox: &MailboxKey, now: Instant) -> Vec<BlobPosition> {

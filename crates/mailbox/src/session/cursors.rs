@@ -316,8 +316,10 @@ impl DeliveryState {
         if result != DedupResult::New || kind != MailboxKind::Blobs {
             return result;
         }
-        // A copy before its holder's cursor was delivered.
-        let sent = others.iter().filter(|(_, other)| other.id.message() == id.message()).find_map(|(store, other)| {
+        // A copy before its holder's cursor was delivered, unless it has moved there since. One with the same id is
+        // this very blob in the middle of a move.
+        let mut copies = others.iter().filter(|(_, other)| other.id.message() == id.message() && other.id != id);
+        let sent = copies.find_map(|(store, other)| {
             let from = self.holder_of(store.as_ref())?;
             (from != holder && self.cursor(kind, from) >= Some(*other)).then_some((from, other.id))
         });

@@ -23,6 +23,16 @@ fn a_blob_that_arrives_before_the_cursor_is_delivered_unless_a_page_had_it() {
 }
 
 #[test]
+fn a_blob_that_is_moving_behind_a_cursor_is_not_taken_for_a_delivered_copy() {
+    let (mut state, kind) = (DeliveryState::default(), MailboxKind::Blobs);
+    let source = state.add_holder(Some(&Location::Store("source".parse().unwrap())), kind);
+    state.advance(kind, Holder::Here, position(5));
+    assert_eq!(state.check(kind, position(3).id, source, &[(None, position(3))]), DedupResult::New);
+    let sent_again = position(4).id.shifted(1);
+    assert_eq!(state.check(kind, sent_again, source, &[(None, position(4))]), DedupResult::Repeat);
+}
+
+#[test]
 fn an_arrival_that_is_put_back_after_a_failure_comes_before_later_ones() {
     let (mut state, kind) = (DeliveryState::default(), MailboxKind::Blobs);
     state.advance(kind, Holder::Here, position(5));
