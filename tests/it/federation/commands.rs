@@ -128,8 +128,9 @@ async fn a_released_name_goes_to_the_next_key_in_all_regions() {
 
     let mut readers =
         [TestMailbox::with(eu.public, &with_token(NEW)).await, TestMailbox::plain(us.public, &mailbox).await];
-    for (next, name) in readers.iter_mut().zip([&token, &mailbox]) {
-        TestMailbox::quiet(eu.public, &id('a')).await.store("m", name, b"x").await;
+    // Each message has its own sender, because a late receipt would reach that sender's next connection.
+    for (next, (sender, name)) in readers.iter_mut().zip([('a', &token), ('c', &mailbox)]) {
+        TestMailbox::quiet(eu.public, &id(sender)).await.store("m", name, b"x").await;
         next.expect_blob(b"x").await;
     }
     reader.settle().await;
