@@ -178,7 +178,11 @@ async fn copy(
 ) -> io::Result<()> {
     let mut buffer = vec![0; 64 << 10];
     let mut carried = 0;
-    while let length @ 1.. = from.read(&mut buffer).await? {
+    loop {
+        // A read ends where the budget does, so that every byte within the budget passes.
+        let left = state.borrow().budget.filter(|budget| *budget > carried).map(|budget| budget - carried);
+        let most = left.unwrap_or(usize::MAX).min(buffer.len());
+        let length @ 1.. = from.read(&mut buffer[..most]).await? else { break };
         carried += length;
         let delay = state.borrow().byte_time * length as u32;
         if !delay.is_zero() {
