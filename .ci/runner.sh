@@ -4,8 +4,9 @@
 # A suite runs in a subshell with `set -e`. Bash ignores that option inside a condition, so neither `main` nor
 # `run_suite` may be called in one.
 
-# Of each failed suite, before the summary.
+# This much of each failed suite's output is repeated before the summary.
 REPEATED_LINES=40
+REPEATED_COLUMNS=400
 
 suites=()
 declare -A tier_of concern_of pace_of needs_of
@@ -98,6 +99,16 @@ collect() {
     done
 }
 
+# Prints the lines of a log that best explain its failure. Cargo goes on to the other crates after a test has failed, so
+# the end of its log would show only tests that have passed. The names of the failed tests come last, after their panics.
+excerpt() {
+    local reports
+    reports=$(sed -n '/^failures:$/,/^test result: /p' "$1")
+    [ -n "$reports" ] || { cat "$1"; return; }
+    grep -A 3 '^thread .* panicked at ' <<<"$reports" || true
+    grep -aE '^test .* FAILED$' "$1" || true
+}
+
 summarise() {
     local status=$? id name failed=()
     for id in "${!running[@]}"; do kill -- "-$id" 2>/dev/null || true; done
@@ -106,8 +117,8 @@ summarise() {
         grep -qsE '^(FAILED|stopped|not run)' "$scratch/$name.result" || continue
         failed+=("$name")
         [ -s "$scratch/$name.log" ] || continue
-        printf '\n=== The end of %s once more\n' "$name"
-        tail -n $REPEATED_LINES "$scratch/$name.log"
+        printf '\n=== The failure of %s once more\n' "$name"
+        excerpt "$scratch/$name.log" | tail -n $REPEATED_LINES | cut -c -$REPEATED_COLUMNS
     done
     printf '\n=== Summary after %d s\n' $SECONDS
     for name in "${suites[@]}" root; do

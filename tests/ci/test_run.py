@@ -77,6 +77,24 @@ def test_a_run_ends_with_the_command_that_repeats_all_failures(clone):
     assert output.splitlines()[-1] == ".ci/run harness test clippy"
 
 
+def repeated_from(clone, log):
+    (clone / "log").write_text(log)
+    (clone / "scripts/smoke.sh").write_text("#!/bin/sh\ncat log\nexit 1\n")
+    output = run(clone, ".ci/run smoke")[1]
+    return output.partition("=== The failure of smoke once more\n")[2].partition("\n=== Summary")[0].splitlines()
+
+
+def test_the_end_of_a_failed_suite_is_repeated(clone):
+    assert repeated_from(clone, "fine\n" * 100 + "the cause\n") == ["fine"] * 39 + ["the cause"]
+
+
+def test_a_failed_rust_test_is_repeated_with_its_panic_however_many_pass_after_it(clone):
+    failed, passed = "test a::b ... FAILED", ["test a::c ... ok"] * 100
+    panic = ["thread 'a::b' (7) panicked at a.rs:1:5:", "assertion `left == right` failed", "  left: 1", " right: 2"]
+    report = ["failures:", "", "---- a::b stdout ----", *panic, "", "failures:", "    a::b", "", "test result: FAILED."]
+    assert repeated_from(clone, "\n".join([failed, *passed, *report, *passed])) == [*panic, failed]
+
+
 def test_a_suite_that_is_killed_fails(clone):
     (clone / "scripts/smoke.sh").write_text("#!/bin/sh\nkill -KILL $PPID\n")
     status, output = run(clone, ".ci/run smoke")
