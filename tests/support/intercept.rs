@@ -1,10 +1,10 @@
 //! Intercepts the frames between a node's links and its services, so that a test can watch, drop or answer them.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use waystation::cluster::FrameHandler;
 use waystation::cluster::links::{Links, MailboxHandler};
 use waystation::cluster::proto::{Done, MailMoved, MailMoving, PullPage, PullRequest, frame::Body, reply};
@@ -112,11 +112,15 @@ pub fn replace_mailbox_handler(node: &TestNode, handler: Arc<dyn MailboxHandler>
 
 type Before = dyn Fn(&PullRequest) -> BoxFuture<'static, ()> + Send + Sync;
 
+/// The work of storing blobs that another node moves here, which ends with the answers for that node.
+pub type Storing = BoxFuture<'static, Vec<MailMoved>>;
+type ChangeMove = dyn FnOnce(Storing) -> Storing + Send;
+
 struct Pages {
     service: Arc<dyn MailboxHandler>,
     before: Box<Before>,
     is_older: bool,
-    loses_answer: AtomicBool,
+    next_move: Mutex<Option<Box<ChangeMove>>>,
 }
 
 /// Makes a node await `before` each time before it serves a page of blobs. With `is_older`, the pages lack the fields
@@ -127,14 +131,15 @@ pub fn pages(
     before: impl Fn(&PullRequest) -> BoxFuture<'static, ()> + Send + Sync + 'static,
 ) {
     let service = node.node().cluster.links.mailbox_handler().unwrap();
-    let pages = Pages { service, before: Box::new(before), is_older, loses_answer: false.into() };
+    let pages = Pages { service, before: Box::new(before), is_older, next_move: Mutex::default() };
     replace_mailbox_handler(node, Arc::new(pages));
 }
 
-/// Makes a node store the next blobs that another one moves to it, but answer for none of them.
-pub fn lose_answer_to_move(node: &TestNode) {
+/// Lets `change` delay the next move of blobs to this node, or replace its answers.
+pub fn next_move(node: &TestNode, change: impl FnOnce(Storing) -> Storing + Send + 'static) {
     let service = node.node().cluster.links.mailbox_handler().unwrap();
-    let pages = Pages { service, before: Box::new(|_| async {}.boxed()), is_older: false, loses_answer: true.into() };
+    let next_move = Mutex::new(Some(Box::new(change) as Box<ChangeMove>));
+    let pages = Pages { service, before: Box::new(|_| async {}.boxed()), is_older: false, next_move };
     replace_mailbox_handler(node, Arc::new(pages));
 }
 
@@ -150,8 +155,9 @@ impl MailboxHandler for Pages {
     }
 
     fn store_moved(&self, blobs: Vec<MailMoving>) -> BoxFuture<'static, Vec<MailMoved>> {
-        let is_lost = self.loses_answer.swap(false, Ordering::Relaxed);
-        self.service.store_moved(blobs).map(move |answers| if is_lost { Vec::new() } else { answers }).boxed()
+        let storing = self.service.store_moved(blobs);
+        let Some(change) = self.next_move.lock().take() else { return storing };
+        change(storing)
     }
 
     fn store_offered(&self, blobs: Vec<MailMoving>) -> BoxFuture<'static, Vec<MailMoved>> {

@@ -1,8 +1,12 @@
 //! A node that fills up moves blobs to the emptier nodes of its cluster.
 
+use futures::FutureExt;
+use tokio::sync::oneshot;
+use waystation::cluster::proto::{MailMoveOutcome, MailMoved};
+
 use crate::support::cluster::{all_meet, all_settle, heal, kill, split};
 use crate::support::federation::two_clusters;
-use crate::support::intercept::lose_answer_to_move;
+use crate::support::intercept::next_move;
 use crate::support::offload::{
     BLOBS_KEPT, BODY, HUGE_STORAGE, NO_REBALANCING, STORAGE, THRESHOLD, acknowledge, blobs, fill, knows_of, read,
 };
@@ -104,7 +108,7 @@ async fn a_second_target_waits_for_the_earlier_blobs_at_the_first() {
 #[tokio::test]
 async fn a_blob_whose_answer_was_lost_ends_up_in_one_store() {
     let nodes = TestNode::start(&[STORAGE, THRESHOLD]).await.joined_by(1, &[HUGE_STORAGE]).await;
-    lose_answer_to_move(&nodes[1]);
+    next_move(&nodes[1], |storing| storing.map(|_| Vec::new()).boxed());
     fill(&nodes[0], 0, 10).await;
     until("the offer is recovered", || rebalanced(&nodes[0]) == 1).await;
     assert_eq!((nodes[0].count_blobs(), nodes[1].count_blobs()), (9, 1));
@@ -123,14 +127,40 @@ async fn a_purge_reaches_moved_blobs_and_later_ones_do_not_wait_for_them() {
     TestMailbox::quiet(nodes[0].public, &id('b')).await.expect_blob(&[30; BODY]).await;
 }
 
-#[tokio::test]
-async fn blobs_leave_their_region_only_when_the_neighbours_are_as_full() {
+/// Starts a region of `count` equal nodes, and another region with much room.
+async fn two_regions(count: usize) -> (Vec<TestNode>, TestNode) {
     let (here, abroad) = two_clusters(&[], [&[STORAGE, THRESHOLD], &[HUGE_STORAGE]]).await;
-    let neighbour = here.twin(&[("RELAY_FEDERATION_ADDR", "127.0.0.1:0")]).await;
-    let nodes = [here, neighbour];
+    let mut nodes = vec![here];
+    while nodes.len() < count {
+        nodes.push(nodes[0].twin(&[("RELAY_FEDERATION_ADDR", "127.0.0.1:0")]).await);
+    }
     all_meet(&nodes).await;
     knows_of(&nodes[0], &abroad).await;
-    fill(&nodes[0], 0, 15).await;
+    (nodes, abroad)
+}
+
+#[tokio::test]
+async fn a_blob_that_one_neighbour_refuses_goes_to_the_next_and_not_abroad() {
+    let (nodes, abroad) = two_regions(3).await;
+    // This makes the other neighbour the first choice.
+    TestMailbox::plain(nodes[2].public, &id('c')).await.store("m", &id('d'), &[0; BODY]).await;
+    let full = MailMoved { outcome: MailMoveOutcome::Full.into(), ..MailMoved::default() };
+    next_move(&nodes[1], |_| async { vec![full] }.boxed());
+    fill(&nodes[0], 0, 10).await;
+    until("the oldest blob has moved", || blobs(&nodes[0]) == BLOBS_KEPT).await;
+    assert_eq!((blobs(&nodes[1]), blobs(&nodes[2]), blobs(&abroad)), (0, 2, 0));
+}
+
+#[tokio::test]
+async fn blobs_leave_their_region_only_when_the_neighbours_are_as_full() {
+    let (nodes, abroad) = two_regions(2).await;
+    // More blobs arrive during the first move, so the node is above its threshold again when that ends.
+    let (release, released) = oneshot::channel();
+    next_move(&nodes[1], |storing| storing.then(|answers| released.map(|_| answers)).boxed());
+    fill(&nodes[0], 0, 11).await;
+    until("a move has begun", || blobs(&nodes[1]) > 0).await;
+    fill(&nodes[0], 11, 4).await;
+    release.send(()).unwrap();
     until("the oldest blobs have moved", || blobs(&nodes[0]) == BLOBS_KEPT).await;
     assert_eq!((blobs(&nodes[1]), blobs(&abroad)), (15 - BLOBS_KEPT, 0));
     fill(&nodes[0], 15, 15).await;

@@ -236,13 +236,15 @@ impl Offload {
                 None => tokio::time::sleep(SIBLING_WAIT).await,
             }
         };
+        // Blobs that arrive after a step has met the goal are left to the next round, which begins with the neighbours.
+        let mut is_relieved = false;
         if rebalances && (is_federated || !is_growing) {
-            self.move_to_neighbours(Purpose::Rebalance, Fill::Threshold, &mut |_| {}).await?;
+            is_relieved = self.move_to_neighbours(Purpose::Rebalance, Fill::Threshold, &mut |_| {}).await?;
         }
-        if is_federated {
-            self.run(Goal::Below(threshold), &mut |_| {}).await?;
+        if is_federated && !is_relieved {
+            is_relieved = self.run(Goal::Below(threshold), &mut |_| {}).await?.left == 0;
         }
-        if rebalances && is_growing {
+        if rebalances && is_growing && !is_relieved {
             self.move_to_neighbours(Purpose::Rebalance, Fill::Whole, &mut |_| {}).await?;
         }
         Ok(())

@@ -9,11 +9,10 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::future::try_join_all;
 
+use super::neighbours::BATCH;
 use super::{Offload, codec};
 use waystation_domain::mailbox::{MailboxKey, MessageKey, Quota, Stamp};
-use waystation_store::{Import, Mailboxes, PageLimit, StoreError, TransferBlob};
-
-const BATCH: PageLimit = PageLimit { blobs: 256, bytes: 4 << 20 };
+use waystation_store::{Import, Mailboxes, StoreError, TransferBlob};
 
 impl Offload {
     /// See [`MailboxService::move_blobs_in`](crate::MailboxService::move_blobs_in).

@@ -26,7 +26,7 @@ use waystation_platform::time;
 use waystation_store::{PageLimit, StoreError, TransferBlob};
 
 /// Each batch waits for several round trips and commits in both stores, so smaller ones could not keep up with clients.
-const BATCH: PageLimit = PageLimit { blobs: 256, bytes: 4 << 20 };
+pub const BATCH: PageLimit = PageLimit { blobs: 256, bytes: 4 << 20 };
 
 /// Why blobs move.
 #[derive(Clone, Copy)]
@@ -50,12 +50,15 @@ type Neighbour = (Candidate, Millis);
 
 impl Offload {
     /// Moves blobs until the purpose is met, or the next blob finds no room. `report` gets the number of blobs left.
+    ///
+    /// Returns whether the neighbours had room for all that was above the threshold. The store's present use does not
+    /// tell that, because clients may have stored more meanwhile.
     pub(super) async fn move_to_neighbours(
         &self,
         purpose: Purpose<'_>,
         fill: Fill,
         report: &mut (dyn FnMut(u64) + Send),
-    ) -> Result<(), StoreError> {
+    ) -> Result<bool, StoreError> {
         // The permit prevents offers to federated clusters meanwhile.
         let _permit = self.permit.acquire().await;
         let lease = self.lease.acquire().await?;
@@ -65,13 +68,13 @@ impl Offload {
         let mut after = if is_evacuation { None } else { self.passed.lock().end(&stores, Instant::now()) };
         let mut has_skipped = is_evacuation;
         loop {
-            let here = if is_evacuation { None } else { Some(self.capacity().await?) };
-            if here.is_some_and(|here| here.bytes_above(self.settings.threshold) == 0 || self.context.is_draining()) {
-                return Ok(());
+            let mut here = if is_evacuation { None } else { Some(self.capacity().await?) };
+            if self.is_relieved(here) || (!is_evacuation && self.context.is_draining()) {
+                return Ok(self.is_relieved(here));
             }
             let neighbours = self.neighbours(here, fill).await;
             if neighbours.is_empty() {
-                return Ok(());
+                return Ok(false);
             }
             // A mailbox with an open offer waits for its outcome. An evacuation cannot wait for a target that is down,
             // whose copies are then recognized like those of a message that was sent twice.
@@ -84,14 +87,19 @@ impl Offload {
             if after.is_some() && !is_evacuation {
                 self.keep_order(&mut oldest.blobs).await?;
             }
-            let is_done = self.distribute(oldest.blobs, neighbours, purpose, here, &lease).await?;
+            let is_done = self.distribute(oldest.blobs, neighbours, purpose, &mut here, &lease).await?;
             report(self.store.blobs.usage().await?.blobs);
-            let Some(next) = oldest.next.filter(|_| is_done) else { return Ok(()) };
+            let Some(next) = oldest.next.filter(|_| is_done) else { return Ok(self.is_relieved(here)) };
             if !has_skipped {
                 self.passed.lock().extend(next, &stores, Instant::now());
             }
             after = Some(next);
         }
+    }
+
+    /// Whether this store need not rebalance at this use. An evacuation passes `None`, because it has no such goal.
+    fn is_relieved(&self, here: Option<StorageCapacity>) -> bool {
+        here.is_some_and(|here| here.bytes_above(self.settings.threshold) == 0)
     }
 
     /// Leaves out the mailboxes that have an earlier blob in this store, which was passed over or has moved here since.
@@ -145,19 +153,19 @@ impl Offload {
         (Duration::from_millis(lead.unsigned_abs()) <= MAX_CLOCK_LEAD).then(|| (to, time::now().shifted(lead)))
     }
 
-    /// Transfers blobs to neighbours, in rounds. Returns whether each blob is gone, or was refused for another reason
-    /// than a lack of room.
+    /// Transfers blobs to neighbours, in rounds, and subtracts those that leave from `here`. Returns whether each blob
+    /// is gone, or was refused for another reason than a lack of room.
     async fn distribute(
         &self,
         mut blobs: Vec<TransferBlob>,
         mut neighbours: Vec<Neighbour>,
         purpose: Purpose<'_>,
-        mut here: Option<StorageCapacity>,
+        here: &mut Option<StorageCapacity>,
         lease: &LeaseGuard,
     ) -> Result<bool, StoreError> {
         loop {
-            let before = here;
-            let all_refused = self.assign(&blobs, &mut neighbours, &mut here);
+            let before = *here;
+            let all_refused = self.assign(&blobs, &mut neighbours, here);
             let shares = neighbours.iter().map(|(to, _)| to).filter(|to| !to.share.is_empty());
             let transfers: Vec<_> = shares.map(|to| self.send_share(to, &blobs, purpose, before, lease)).collect();
             if transfers.is_empty() {
@@ -174,11 +182,14 @@ impl Offload {
                     self.recover_soon();
                     // Later blobs must not overtake those whose outcome is unknown.
                     if here.is_some() {
+                        *here = before;
                         return Ok(false);
                     }
                     again.extend(sent.open);
                 }
             }
+            let refused = blobs.iter().filter(|blob| again.contains(&item(blob)));
+            *here = here.map(|here| here.plus(refused.map(|blob| charge(blob.body.len())).sum()));
             // The rest is read again, because it may have been delivered or deleted meanwhile.
             let rest = blobs
                 .iter()
@@ -198,7 +209,7 @@ impl Offload {
         // The store of each mailbox in this round, or `None` once its further blobs must wait for the next round.
         let mut chosen = HashMap::<_, Option<StoreId>>::new();
         for (index, blob) in blobs.iter().enumerate() {
-            if here.is_some_and(|here| here.bytes_above(self.settings.threshold) == 0) {
+            if self.is_relieved(*here) {
                 return false;
             }
             let (id, bytes, earlier) = (blob.position.id, charge(blob.body.len()), chosen.get(&blob.mailbox).cloned());
