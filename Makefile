@@ -13,6 +13,9 @@ OPTIMISED := $(if $(BINARY),,build)
 POSTGRES := scripts/tools/postgres.sh
 PROFILE := release
 TESTS := all
+# With more than four tests on each core, nodes wait so long for the CPU that their timeouts expire. The upper limit is
+# that of .cargo/config.toml.
+RUST_TEST_THREADS ?= $(shell cores=$$(nproc 2>/dev/null || sysctl -n hw.ncpu) && echo $$((cores < 4 ? 4 * cores : 16)))
 FUZZ_SECONDS ?= 60
 TORTURE_ROUNDS ?= 50
 FAILOVER_ROUNDS ?= 30
@@ -121,7 +124,7 @@ macos-check: ## check on Linux that the Rust code compiles for macOS
 .PHONY: test test-all client client-node client-browsers providers interop webrtc console examples contributing boards chart kubernetes containers packages release-test
 
 test: compilers ## run the quick Rust tests, which need no more than make run does
-	cargo test --no-fail-fast
+	cargo test --no-fail-fast -- --test-threads $(RUST_TEST_THREADS)
 
 test-all: ## also run those that are slow, or need PostgreSQL, other programs or root (TESTS=rest: only those)
 	scripts/test.sh $(TESTS)
