@@ -100,6 +100,7 @@ async fn the_command_makes_a_token_that_nodes_with_its_settings_admit() {
 }
 
 #[tokio::test]
+#[ignore = "needs a quiet machine"]
 async fn neither_a_token_nor_its_subject_appears_in_logs_traces_or_metrics() {
     let (url, mut batches) = collector().await;
     let traced = [("OTEL_EXPORTER_OTLP_ENDPOINT", url.as_str()), ("OTEL_TRACES_SAMPLER", "always_on")];

@@ -5,6 +5,7 @@ use serde_json::json;
 use waystation::domain::principal::Principal;
 
 use crate::support::cluster::{LONG_GRACE, expect_requests};
+use crate::support::fake_federation::FakeFederation;
 use crate::support::federation::{federated_clusters_by_proxy, federation_link_is, is_federated};
 use crate::support::metrics::metric_is;
 use crate::support::regions::is_bound;
@@ -58,6 +59,8 @@ async fn ask(agent: &mut TestAgent, vault: &mut TestVault, id: &str) {
 async fn a_response_arrives_once_although_the_node_with_the_link_dies() {
     let answers_once = async |answers_first: bool| {
         let mut regions = Regions::start(&[LONG_GRACE]).await;
+        // Eight nodes start together, so the first lookup may be slow.
+        FakeFederation::transparent(&regions.us[1]).be_patient();
         let mut vault = TestVault::registered(regions.eu[1].public, VAULT, SEED).await;
         let mut agent = TestAgent::connect(regions.us[1].public).await;
         ask(&mut agent, &mut vault, "req_1").await;

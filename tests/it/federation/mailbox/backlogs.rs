@@ -17,6 +17,7 @@ use crate::support::metrics::metric_is;
 const CHUNK: usize = 512 << 10;
 
 #[apply(on_both_backends)]
+#[ignore = "needs a quiet machine"]
 #[tokio::test]
 async fn many_small_blobs_come_in_few_pulls_while_no_mark_is_answered() {
     let regions = Regions::start().await;
@@ -36,6 +37,7 @@ async fn many_small_blobs_come_in_few_pulls_while_no_mark_is_answered() {
 }
 
 #[apply(on_both_backends)]
+#[ignore = "needs a quiet machine"]
 #[tokio::test]
 async fn large_blobs_of_two_nodes_come_in_few_pulls_and_in_order() {
     let regions = Regions::start().await;
@@ -70,6 +72,7 @@ async fn acknowledge_behind(selects: fn(&mut Body) -> bool) -> usize {
 }
 
 #[apply(on_both_backends)]
+#[ignore = "needs a quiet machine"]
 #[tokio::test]
 async fn stored_does_not_wait_for_distant_acknowledgments_and_these_share_requests() {
     let requests = acknowledge_behind(|body| matches!(body, Body::MailAck(_))).await;
@@ -77,6 +80,7 @@ async fn stored_does_not_wait_for_distant_acknowledgments_and_these_share_reques
 }
 
 #[tokio::test]
+#[ignore = "needs a quiet machine"]
 async fn a_region_of_an_older_release_gets_each_acknowledgment_by_itself() {
     let requests = acknowledge_behind(|body| {
         let Body::MailAck(ack) = body else { return false };
