@@ -17,7 +17,7 @@ from tests.harness.tools import installed, javascript, provided
 from tests.nemesis import checks
 from tests.nemesis.history import History
 from tests.nemesis.load import Load
-from tests.nemesis.load.library import UNFIT_FAULTS, Traffic, running_clients
+from tests.nemesis.load.library import UNFIT_FAULTS, Traffic, running_clients, use_library
 from tests.nemesis.testbed import disasters, health, schedule
 from tests.nemesis.testbed.network import enter_private_namespaces, is_in_private_namespaces
 from tests.nemesis.testbed.setups import FEDERATIONS, SETUPS, Plan, fewest_nodes, running_testbed
@@ -52,6 +52,7 @@ def argument_parser():
     add("--churners", type=int, default=2, help="clients that store, purge and look without a pause")
     add("--messages", type=int, default=10_000, help="small messages of the load `library`, half in each direction")
     add("--files", type=int, default=6, help="files of 20 MB of the load `library`, half in each direction")
+    add("--library", type=absolute_path, metavar="FOLDER", help="a built copy of clients/js for the load `library`")
     add("--env", action="append", default=[], metavar="NAME=VALUE", help="a setting for all nodes")
     add("--tolerate", action="append", default=[], metavar="TITLE", help="a finding that does not fail the run")
     add("--keep", type=absolute_path, metavar="FOLDER", help="save the history and the logs there")
@@ -70,6 +71,8 @@ def plan_of(options):
         raise ValueError("--loss must be at least 0 and below 100")
     if options.users and options.load == "library":
         raise ValueError("the load library waits for empty stores, and so cannot have --users")
+    if options.library and not (options.load == "library" and (options.library / "dist/index.js").exists()):
+        raise ValueError("--library needs the load library, and a folder with dist/index.js")
     settings = dict(pair.split("=", 1) for pair in options.env)
     if options.load == "library":
         # Expired notices count as blobs until they are swept, and the run waits for empty stores.
@@ -84,7 +87,7 @@ def plan_of(options):
 def faults_of(options):
     """Raises `ValueError` for a fault that the set-up or the load does not have. Groups just leave those out."""
     words = options.faults.split(",")
-    unfit = UNFIT_FAULTS if options.load == "library" else set()
+    unfit = UNFIT_FAULTS if options.load == "library" else {"volume"}
     if named := unfit.intersection(words):
         raise ValueError(f"the load {options.load} has no fault {', '.join(sorted(named))}")
     return [name for name in schedule.fault_names(words, options.setup) if name not in unfit]
@@ -144,7 +147,8 @@ def fetch_programs(options):
     if options.setup.endswith("postgres"):
         provided("tools/postgres-programs.sh")
     if options.load == "library":
-        javascript()
+        if not options.library:
+            javascript()
         installed("chromium")
 
 
@@ -158,6 +162,8 @@ def main():
     if not is_in_private_namespaces():
         fetch_programs(options)
         enter_private_namespaces(options.setup in FEDERATIONS)
+    if options.library:
+        use_library(options.library)
     print(f"Testing {plan.binary}.", flush=True)
     # An exit ends the nodes, which the default action of the signal would leave running.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended by a signal"))

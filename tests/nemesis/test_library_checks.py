@@ -15,7 +15,7 @@ class Exchange(Example):
 
     def __init__(self) -> None:
         super().__init__("cluster")
-        self.note(0, "library", planned=0, file_bytes=FILE_BYTES)
+        self.note(0, "library", planned=0, file_bytes=FILE_BYTES, rounds=0, devices=["steady", "slow"])
         self.plan = self.events[-1]
         for node, database in DATABASES.items():
             self.note(0, "node", node=node, cluster="main", database=database)
@@ -37,6 +37,12 @@ class Exchange(Example):
 
     def visit(self, time: float, device: str) -> None:
         self.note(time, "read-to-end", client="chromium", device=device)
+
+    def write(self, item: str, role: str, *handled_by: str) -> None:
+        """Somebody writes to the club."""
+        self.note(1, "written", item=item, role=role, node="n1", digest="good")
+        for device in handled_by:
+            self.note(2, "handled", item=item, device=device, digest="good")
 
     def overtake(self, time: float, through: str, *sides: list[str]) -> None:
         """Message 1 passes message 0, which n1 holds. The sides are out of reach from second 20 to 30."""
@@ -173,6 +179,15 @@ def test_a_sender_that_has_not_moved_is_not_overtaken(history):
     history.expect(OUT_OF_ORDER)
 
 
+def test_a_node_without_its_volume_lets_messages_overtake_those_on_the_volume(history):
+    history.overtake(25, "n1", ["n1"], NODES)
+    history.note(30, "volume-back", node="n2", since=20)
+    history.note(15, "volume-back", node="n1", since=10)
+    history.expect(OUT_OF_ORDER)
+    history.note(30, "volume-back", node="n1", since=20)
+    history.expect()
+
+
 def test_the_death_of_another_node_is_no_excuse(history):
     history.overtake(25, "n2", ["n4"], NODES)
     history.expect(OUT_OF_ORDER)
@@ -230,4 +245,45 @@ def test_a_kill_makes_a_client_reconnect(history):
     history.note(1, "fault", fault="kill", number=0)
     history.expect("no fault hit a client")
     history.note(2, "connected", node="n2")
+    history.expect()
+
+
+def test_a_members_mail_reaches_every_device(history):
+    history.write("0 after", "member", "steady")
+    history.expect("mail of a member never came")
+    history.note(2, "blocked", device="slow", sender="sender")
+    history.expect("mail of a member was blocked")
+    history.note(3, "download-fails", device="slow", start=0, item="0 file")
+    history.expect("mail of a member never came after a failed download")
+    history.note(4, "handled", device="slow", item="0 after", digest="good")
+    history.expect()
+
+
+def test_a_members_file_arrives_whole(history):
+    history.write("0 file", "member", "steady")
+    history.note(2, "handled", device="slow", item="0 file", digest="bad")
+    history.expect("file of a member damaged")
+
+
+@pytest.mark.parametrize("role", ["stranger", "leaver"])
+def test_the_mail_of_others_reaches_no_device(history, role):
+    history.write("0 before", role)
+    history.expect()
+    history.write("0 after", role, "slow")
+    history.expect(f"mail of a {role} was handled")
+
+
+def test_a_download_fails_at_most_three_times_in_each_start(history):
+    for start in (0, 0, 0, 1, 1, 1):
+        history.note(1, "download-fails", device="slow", start=start, item="0 file")
+    history.expect()
+    history.note(2, "download-fails", device="slow", start=1, item="0 file")
+    history.expect("failed download repeated too often")
+
+
+def test_both_clubs_end_their_rounds(history):
+    history.plan["rounds"] = 1
+    history.note(1, "round-over")
+    history.expect("not all rounds of the clubs have ended")
+    history.note(1, "round-over", client="chromium")
     history.expect()

@@ -2,7 +2,7 @@
 
 from collections import defaultdict
 
-from tests.nemesis.checks import erasures, library, mailboxes, names, nodes, outages, regions, requests
+from tests.nemesis.checks import erasures, library, library_members, mailboxes, names, nodes, outages, regions, requests
 from tests.nemesis.checks.admissions import admission
 from tests.nemesis.checks.run import Finding, Run
 
@@ -15,7 +15,8 @@ ENOUGH = 10
 def judge(run):
     """Lists the findings by their title and the reason that admits them. That reason is None for a violation."""
     ownership = regions if run.is_federation else names
-    areas = (library, nodes) if run.uses_library else (mailboxes, erasures, ownership, requests, nodes, outages)
+    protocol = (mailboxes, erasures, ownership, requests, nodes, outages)
+    areas = (library, library_members, nodes) if run.uses_library else protocol
     findings = [finding for area in areas for finding in area.check(run)]
     if not run.uses_library and min(len(run.of[kind]) for kind in ESSENTIAL) < ENOUGH:
         findings.append(Finding("the run did too little to mean anything", _counts(run)))
@@ -38,7 +39,7 @@ def report(events, tolerated=(), examples=2):
             violations.append(f"{title} ({len(findings)})")
         for finding in findings[:-1][: examples - 1] + findings[-1:]:
             print("   ", finding.text)
-    print(library.summary(run) if run.uses_library else _counts(run))
+    print(f"{library.summary(run)}\n{library_members.summary(run)}" if run.uses_library else _counts(run))
     if run.is_federation and not run.uses_library:
         print(*erasures.summary(run), regions.summary(run), sep="\n")
     if run.has_two_databases and not run.uses_library:

@@ -14,7 +14,7 @@ Event = dict[str, Any]
 
 CLIENTS = ("node", "chromium")
 # Each of these takes a node that a client uses, so a run that has one must show a reconnect.
-DISCONNECTING = {"kill", "kill2", "drain", "blackout"}
+DISCONNECTING = {"kill", "kill2", "drain", "blackout", "volume"}
 # The library has at most so many blobs in flight to one recipient.
 WINDOW = 128
 
@@ -165,9 +165,12 @@ class Direction:
     def _may_pass(self, number: int, holder: str) -> bool:
         """Whether this message took a way around the holder, while the recipient's node could not read from that."""
         holders = self._run.sharers(holder)
-        if self._offered_to(number) <= holders:
-            return False
         since, till = self._left_outbox(number), self._arrived[number]["t"]
+        # A node without its volume is another store than the same node with it.
+        swaps = [swap for swap in self._run.of["volume-back"] if swap["node"] == holder]
+        is_swapped = any(swap["since"] <= till and since <= swap["t"] for swap in swaps)
+        if self._offered_to(number) <= holders and not is_swapped:
+            return False
         readers = self._nodes_of(self._recipient, since, till)
         for cut in self._run.of["out-of-reach"]:
             if cut["since"] <= till and since <= cut["t"] + self._run.settle:

@@ -1,6 +1,7 @@
 """Two clients of the JavaScript library, one in Node and one in Chromium, that write to each other.
 
 Each knows one half of the nodes, so the two never share a node. In a federation each has a cluster.
+Beside its client, each program runs a club, whose members and devices use all nodes.
 """
 
 import json
@@ -14,8 +15,9 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from tests.harness.tools import ROOT
 from tests.nemesis.testbed.setups import Testbed
-from tests.nemesis.testbed.system import comes_true
+from tests.nemesis.testbed.system import comes_true, run
 
 PROGRAMS = Path(__file__).parents[1] / "clients/library"
 COMMANDS = {
@@ -25,6 +27,10 @@ COMMANDS = {
 # A wipe loses messages by design, and nodes that leave could be all that a client knows.
 UNFIT_FAULTS = {"wipe", "leave", "rebuild", "restore"}
 FILE_BYTES = 20_000_000
+DEVICES = ["steady", "returning", "slow"]
+SECONDS_PER_ROUND = 3
+# So many rounds have each kind of writer.
+FEWEST_ROUNDS = 4
 START_SECONDS = 60
 STOP_SECONDS = 20
 # `fetchWaiting` ends within this time.
@@ -48,17 +54,20 @@ class Clients:
         self._testbed = testbed
         self._history = testbed.history
         self._traffic = traffic
+        self._rounds = max(FEWEST_ROUNDS, traffic.seconds // SECONDS_PER_ROUND)
         self._has_stalled = False
         self._nodes = {node.url: node for node in testbed.nodes}
 
     def start(self, cleanup: ExitStack) -> None:
         """Returns when both are connected, and leaves it to `cleanup` to end them."""
         messages, files, seconds = self._traffic
-        self._history.note("library", planned=messages + files, file_bytes=FILE_BYTES)
+        club = {"rounds": self._rounds, "devices": DEVICES}
+        self._history.note("library", planned=messages + files, file_bytes=FILE_BYTES, **club)
         keys = [secrets.token_hex(32) for _ in COMMANDS]
         for index, name in enumerate(COMMANDS):
             plan = {
                 "urls": self._urls(index),
+                "allUrls": list(self._nodes),
                 "secret": keys[index],
                 "partnerSecret": keys[1 - index],
                 "messages": (messages + index) // 2,
@@ -68,7 +77,7 @@ class Clients:
                 "filePhase": index / 2,
                 "seconds": seconds,
             }
-            cleanup.enter_context(self._running(name, json.dumps(plan)))
+            cleanup.enter_context(self._running(name, json.dumps(plan | club)))
         if not comes_true(lambda: len(self._testbed.in_use) == len(COMMANDS), START_SECONDS):
             raise RuntimeError(f"the clients did not connect: {self._history.events[-3:]}")
 
@@ -95,7 +104,8 @@ class Clients:
         expected = self._traffic.messages + self._traffic.files - counts["rejected"]
         copies = sum(bool(event.get("isForGroup")) for event in self._history.events)
         downloads = 2 * self._traffic.files - counts["download"]
-        return 2 * expected + copies + downloads - counts["stored"] - counts["deliver"] - counts["copy"]
+        rounds = self._rounds * len(COMMANDS) - counts["round-over"]
+        return 2 * expected + copies + downloads + rounds - counts["stored"] - counts["deliver"] - counts["copy"]
 
     def _blobs(self) -> dict[str, float | None]:
         return {node.name: node.series().get("waystation_mailbox_blobs") for node in self._testbed.nodes}
@@ -131,6 +141,11 @@ class Clients:
             if kind == "connected":
                 self._testbed.in_use[name] = node
                 self._history.say(f"  the client in {name} is connected to {node}")
+
+
+def use_library(folder: Path) -> None:
+    """Puts another build in the place of `clients/js`, which only the private namespaces see."""
+    run("mount", "--bind", folder, ROOT / "clients/js")
 
 
 @contextmanager

@@ -3,7 +3,8 @@
 import shutil
 import socket
 import subprocess
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from http.client import HTTPException
 
 from tests.harness import node
@@ -67,6 +68,14 @@ class Node(node.Node):
 
     def wipe(self):
         shutil.rmtree(self._data)
+
+    @contextmanager
+    def without_volume(self) -> Iterator[None]:
+        """The node has an empty data directory until the `with` block ends, which deletes that directory."""
+        volume = self._data.rename(self._data.with_suffix(".volume"))
+        yield
+        self.wipe()
+        volume.rename(self._data)
 
     def back_up(self) -> None:
         code, text = self.admin("backup", "old")

@@ -10,6 +10,7 @@ from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from random import Random
 
+from tests.nemesis.testbed.node import Node
 from tests.nemesis.testbed.setups import Testbed, fewest_nodes
 from tests.nemesis.testbed.system import comes_true
 
@@ -17,6 +18,7 @@ MOST_NODES = 7
 # A federation grows by so many nodes beyond its smallest size.
 SPARE_FEDERATED_NODES = 2
 READY_SECONDS = 30
+EVACUATION_ATTEMPTS = 5
 # A starting node tries to reach its database for so long, and then exits.
 DATABASE_PATIENCE_SECONDS = 30
 
@@ -140,19 +142,35 @@ def leave(testbed, rng):
         if node.cluster == testbed.database_cluster:
             _stop(testbed, node)
             testbed.remove_node(node)
-        else:
-            _evacuate(testbed, node)
+        elif _evacuate(testbed, node):
+            testbed.remove_node(node)
     yield str(nodes)
 
 
-def _evacuate(testbed, node):
-    """Deletes the node's data if the command says that it may be deleted, and otherwise starts the node again."""
+def _evacuate(testbed: Testbed, node: Node) -> bool:
+    """Returns whether the command says that the node's data may be deleted, and otherwise starts the node again."""
     code, text = node.admin("drain", "--evacuate", "--watch", "--timeout", "60")
     node.process.stop(70)
     testbed.history.note("evacuated", node=node.name, code=code, text=text[-300:])
-    if code == 0:
-        testbed.remove_node(node)
-    else:
+    if code:
+        bring_up(testbed, [node])
+    return not code
+
+
+@contextmanager
+def volume(testbed: Testbed, rng: Random) -> Iterator[str]:
+    """A node starts without its volume. As the manual says, it is evacuated before it gets the volume back."""
+    node = next(node for node in testbed.victims(rng) if not node.database)
+    since = testbed.history.now()
+    with testbed.out_of_reach([node]):
+        node.kill()
+        with node.without_volume():
+            bring_up(testbed, [node])
+            yield node.name
+            if not any(_evacuate(testbed, node) for _ in range(EVACUATION_ATTEMPTS)):
+                testbed.history.trouble("a node without its volume could not be evacuated", node.name)
+            node.kill()
+        testbed.history.note("volume-back", node=node.name, since=since)
         bring_up(testbed, [node])
 
 

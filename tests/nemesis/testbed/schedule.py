@@ -36,6 +36,8 @@ def fault_names(words, setup):
     own = (database if setup in DATABASE_CLUSTERS else []) + (REGIONS if setup in FEDERATIONS else [])
     # The set-up's own cuts are listed twice, so that a short run has some.
     everything = NETWORK + own * 2 + PROCESS + MEMBERS + ["wipe"] + (DISASTERS if setup in FEDERATIONS else [])
+    # Only a node with its own store has a volume to miss, and old releases take a missing blob for a deleted one.
+    everything += ["volume"] if setup in ("cluster", "federation", "federation-postgres") else []
     groups = {"network": NETWORK, "database": database, "between": REGIONS, "process": PROCESS, "members": MEMBERS}
     groups |= {"disasters": DISASTERS, "all": everything}
     # With PostgreSQL, a data directory holds no blob that sabotage could delete.

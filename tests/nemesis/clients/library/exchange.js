@@ -1,10 +1,13 @@
 // One side of an exchange, for Node and browsers: it sends by a plan, and reports all that the library tells it.
 
 import { connect, fetchWaiting, Identity } from "../../../../clients/js/dist/index.js";
+import { contents, describe } from "./contents.js";
+import { club } from "./members.js";
 
 /**
  * @typedef {object} Plan
  * @property {string[]} urls
+ * @property {string[]} allUrls
  * @property {string} secret
  * @property {string} partnerSecret
  * @property {number} messages
@@ -12,6 +15,8 @@ import { connect, fetchWaiting, Identity } from "../../../../clients/js/dist/ind
  * @property {number} fileBytes
  * @property {number} filePhase the share of the time between two files that passes before the first
  * @property {number} seconds
+ * @property {number} rounds the number of writers who come to the club
+ * @property {string[]} devices the names of the club's devices
  */
 
 // With the default timeout a client would sit out every pause. With this one it leaves a paused node, which later wakes
@@ -23,8 +28,6 @@ const FIRST_NOTICE = { ...NOTICE, lifetimeMs: 3_600_000 };
 const MESSAGES_PER_NOTICE = 10;
 const NUMBER_BYTES = 4;
 const MAX_MESSAGE_BYTES = 2000;
-// `getRandomValues` fills no more at once.
-const RANDOM_BYTES = 65_536;
 
 /**
  * Starts the exchange, until its result is closed.
@@ -63,6 +66,7 @@ export function exchange(plan, store, print) {
     onState() {},
   });
   const group = [partner, secondDevice(plan.partnerSecret).id];
+  const members = club(plan, { store, answerTimeoutMs: ANSWER_TIMEOUT_MS }, note);
 
   /** @param {string} kind @param {import("../../../../clients/js/dist/index.js").Message} message */
   async function receive(kind, { from, sequence, data }) {
@@ -147,7 +151,7 @@ export function exchange(plan, store, print) {
 
   /** @param {boolean} hasStalled */
   async function close(hasStalled) {
-    await Promise.all([client.close(), second.close()]);
+    await Promise.all([client.close(), second.close(), members.close()]);
     if (hasStalled) await Promise.all([visit("first", identity), visit("second", secondDevice(plan.secret))]);
   }
 
@@ -177,21 +181,4 @@ function timetable(plan) {
     isForGroup: index % 2 === 0,
   }));
   return [...messages, ...files].sort((first, second) => first.share - second.share);
-}
-
-/** Random bytes that begin with the message's number. @param {number} number @param {number} bytes */
-function contents(number, bytes) {
-  const data = new Uint8Array(bytes);
-  for (let offset = 0; offset < bytes; offset += RANDOM_BYTES) {
-    crypto.getRandomValues(data.subarray(offset, offset + RANDOM_BYTES));
-  }
-  new DataView(data.buffer).setUint32(0, number);
-  return data;
-}
-
-/** @param {Uint8Array<ArrayBuffer>} data */
-async function describe(data) {
-  const number = new DataView(data.buffer, data.byteOffset).getUint32(0);
-  const digest = new Uint8Array(await crypto.subtle.digest("SHA-256", data));
-  return { number, bytes: data.length, digest: btoa(String.fromCharCode(...digest)) };
 }
