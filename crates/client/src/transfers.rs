@@ -76,7 +76,8 @@ impl Transfers {
         expires_at: Option<Instant>,
     ) -> Result<(), TransferError> {
         let recipient_ids = recipients.iter().map(|recipient| recipient.0).collect();
-        let finish = AttachmentFinish { attachment_id: id.0, recipient_ids, ttl_secs: ttl_secs(expires_at) };
+        let finish =
+            AttachmentFinish { attachment_id: id.0, recipient_ids, chunks: None, ttl_secs: ttl_secs(expires_at) };
         self.ask(ClientPayload::AttachmentFinish(finish), self.0.dialer.retry_for()).await
     }
 

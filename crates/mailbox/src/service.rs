@@ -177,9 +177,11 @@ impl MailboxService {
         self.inner.connections.post(post).await
     }
 
-    /// Sets the nodes on whose disks blobs may be. While one of them is not live, no backlog counts as complete.
-    pub fn expect_nodes(&self, nodes: BTreeSet<NodeId>) {
+    /// Sets the nodes on whose disks blobs may be, and whether any node may have lost blobs. While one of them is not
+    /// live, or there is a loss, no backlog counts as complete and no attachment as gone.
+    pub fn expect_nodes(&self, nodes: BTreeSet<NodeId>, has_loss: bool) {
         self.inner.parts.nodes.expect(nodes);
+        self.inner.parts.nodes.set_loss(has_loss);
     }
 
     /// Returns those of the expected nodes that are not live.

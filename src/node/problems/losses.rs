@@ -185,7 +185,7 @@ impl LossReport {
 
     /// Publishes the ledger to the list of problems, the other nodes, the disk and the mailbox service.
     async fn publish(&mut self, live: &Live) -> io::Result<()> {
-        self.mailbox.expect_nodes(self.ledger.nodes_with_data(live, time::now()));
+        self.mailbox.expect_nodes(self.ledger.nodes_with_data(live, time::now()), self.ledger.may_have_loss(live));
         let mut text = self.own_statement().map(Statement::heading).unwrap_or_default();
         if self.joining.has_ended() {
             self.report(live, time::now());

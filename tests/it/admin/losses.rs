@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use futures::future::join_all;
+use serde_json::json;
 use waystation::admin_client::AdminClient;
 use waystation::edge::admin::proto::{ListProblemsRequest, ListProblemsResponse, Problem};
 use waystation::platform::time::now;
@@ -12,6 +13,7 @@ use waystation::store::{Records, RocksStore};
 
 use crate::postgres::database::Database;
 use crate::support::admin::{channel, printed, run};
+use crate::support::application::{Application, handshake};
 use crate::support::cluster::live_nodes_are;
 use crate::support::metrics::metric_is;
 use crate::support::release::{CURRENT, released};
@@ -100,6 +102,15 @@ impl Machine {
         until_async(&what, async || named(&self.list().await.problems) == expected).await;
     }
 
+    /// Returns what a client is told about an empty mailbox, and about a file that no store has.
+    async fn answers(&self) -> [String; 2] {
+        let mut client = Application::open(self.public(), handshake(&id('c'))).await;
+        let (_, backlog) = client.backlog().await;
+        let fetch = json!({"type": "AttachmentFetch", "owner_id": id('d'), "attachment_id": id('e'), "index": 0});
+        client.send("f", &fetch, b"").await;
+        [backlog, client.next().await.payload["reason"].as_str().unwrap().to_owned()]
+    }
+
     /// Checks that this node finds no data loss when it compares the latest run of `other` with that node's earlier
     /// runs.
     async fn finds_no_loss_of(&self, other: &Self) {
@@ -130,6 +141,7 @@ async fn a_node_that_returns_empty_is_listed_until_it_is_dismissed_though_the_ot
         node.losses_are(&loss).await;
         metric_is(node.public(), "waystation_data_losses", |losses| losses == 1.0).await;
         assert_eq!(get(node.public(), "/ready").await.status, 200);
+        assert_eq!(node.answers().await, ["unavailable", "unavailable"]);
     }
 
     let status = printed(other.admin, &["status"]).await;
@@ -140,6 +152,7 @@ async fn a_node_that_returns_empty_is_listed_until_it_is_dismissed_though_the_ot
     wiped.losses_are(&[]).await;
     other.problems_are(&[]).await;
     assert_eq!(get(other.metrics, "/problems").await.status, 200);
+    until_async("what is missing counts as gone", async || other.answers().await == ["complete", "not_found"]).await;
 }
 
 #[tokio::test]

@@ -2,6 +2,8 @@
 //! was read.
 
 use futures::FutureExt;
+use serde_json::json;
+use waystation::cluster::proto::frame::Body;
 use waystation::edge::admin::proto::DrainRequest;
 
 use crate::support::admin::{LONG_DRAIN, admin, printed};
@@ -9,6 +11,7 @@ use crate::support::application::{Application, handshake};
 use crate::support::backends::{apply, is_store_shared, on_both_backends};
 use crate::support::cluster::{heal, kill, split};
 use crate::support::federation::{federated_clusters_by_proxy, is_federated};
+use crate::support::intercept::Verdict;
 use crate::support::mailbox::{proof, proven_id, store_backlog};
 use crate::support::{TestMailbox, TestNode, id, intercept, until_async};
 
@@ -24,6 +27,12 @@ async fn store_at(nodes: impl IntoIterator<Item = &TestNode>) {
 async fn visit(node: &TestNode) -> (usize, String) {
     let (blobs, verdict) = Application::open(node.public, proof(1)).await.backlog().await;
     (blobs.len(), verdict)
+}
+
+async fn catch_up(recipient: &mut Application) -> (Vec<Vec<u8>>, String) {
+    recipient.send("again", &json!({"type": "CatchUp"}), b"").await;
+    recipient.expect("Pong").await;
+    recipient.backlog().await
 }
 
 /// Reconnects until the backlog is reported as complete, which does not happen while links are new. A complete backlog
@@ -88,8 +97,33 @@ async fn the_blobs_behind_a_partition_follow_when_it_heals() {
     split(&nodes).await;
     let mut recipient = Application::open(nodes[0].public, proof(1)).await;
     assert_eq!(recipient.backlog().await, (vec![b"x".to_vec()], "unavailable".to_owned()));
+    assert_eq!(catch_up(&mut recipient).await, (vec![], "unavailable".to_owned()));
     heal(&nodes).await;
     recipient.expect_blob(b"x").await;
+    until_async("the gap has closed", async || catch_up(&mut recipient).await == (vec![], "complete".to_owned())).await;
+    split(&nodes).await;
+    assert_eq!(catch_up(&mut recipient).await, (vec![], "unavailable".to_owned()));
+}
+
+#[apply(on_both_backends)]
+#[tokio::test]
+async fn catching_up_finds_a_blob_whose_announcement_was_lost() {
+    let nodes = TestNode::cluster(2, &[]).await;
+    becomes_complete(&nodes[0], 0).await;
+    let mut recipient = Application::idle(nodes[0].public, proof(1)).await;
+    intercept::mailbox_frames(&nodes[0], |_, body| match body {
+        Body::MailWaiting(_) => Verdict::Lose,
+        _ => Verdict::Pass,
+    });
+    store_at([&nodes[1]]).await;
+    recipient.send("again", &json!({"type": "CatchUp"}), b"").await;
+    // Something else may wake the delivery first, so the blob can come before the answer.
+    let mut frames = Vec::new();
+    for _ in 0..3 {
+        frames.push(recipient.next().await);
+    }
+    assert!(frames.iter().any(|frame| frame.contents == b"x"));
+    assert_eq!(frames[2].payload, json!({"type": "CaughtUp", "complete": true}));
 }
 
 #[tokio::test]

@@ -3,15 +3,15 @@
 
 use futures::future::join_all;
 
-use super::Attachments;
+use super::{Attachments, Finished};
 use crate::ClusterName;
 use crate::nodes::{CLUSTER_TIMEOUT, MAX_HOLDERS, NODE_TIMEOUT, Remote, Unreadable, convert};
 use crate::refusal::BlobRefusal;
 use crate::session::Location;
-use waystation_cluster::proto::{MailHeld, MailHolds, MailPurge, frame::Body, reply};
+use waystation_cluster::proto::{MailDone, MailHeld, MailHolds, MailKnown, MailPurge, frame::Body, reply};
 use waystation_domain::clock::Millis;
 use waystation_domain::ids::StoreId;
-use waystation_domain::mailbox::{BlobId, BlobPosition, MailboxKey};
+use waystation_domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey};
 use waystation_observe::work::Work;
 use waystation_platform::time;
 use waystation_store::{PageLimit, StoredBlob};
@@ -105,13 +105,45 @@ impl Attachments {
         page.map_err(|_| Unreadable)?.blobs.into_iter().map(|blob| convert::blob_from(blob).ok_or(Unreadable)).collect()
     }
 
+    /// Returns those of the ranks for which no store that answers, in any region, reports a blob.
+    pub(super) async fn look_up_missing(&self, of: MailboxKey, mut ranks: Vec<u64>) -> Result<Vec<u64>, BlobRefusal> {
+        let keys = |ranks: &[u64]| ranks.iter().map(|rank| MessageKey::of_rank(of, *rank)).collect::<Vec<_>>();
+        let near = self.acks.look_up(of, keys(&ranks), &[]).await;
+        let near = near.map_err(|error| self.context.record_refused("attachment", &error))?.copies;
+        ranks.retain(|rank| near.iter().all(|(_, copy)| copy.rank != *rank));
+        if !ranks.is_empty() {
+            let far = self.look_up_in_regions(of, &keys(&ranks)).await;
+            let far: Vec<_> = far.iter().flat_map(|known| &known.waiting).filter_map(convert::position_from).collect();
+            ranks.retain(|rank| far.iter().all(|copy| copy.rank != *rank));
+        }
+        Ok(ranks)
+    }
+
+    /// Returns what the federated clusters that answer know of these blobs.
+    pub(super) async fn look_up_in_regions(&self, attachment: MailboxKey, messages: &[MessageKey]) -> Vec<MailDone> {
+        let known = MailKnown { mailbox: convert::mailbox(&attachment), messages: convert::messages(messages) };
+        let ask = async |cluster| match self.nodes.ask(&Remote::Cluster(cluster), Body::MailKnown(known.clone())).await
+        {
+            Ok(reply::Body::MailDone(done)) => done,
+            _ => MailDone::default(),
+        };
+        join_all(self.context.cluster.federation.linked_clusters().into_iter().map(ask)).await
+    }
+
     /// Deletes an attachment that all its recipients have released. Fails if a holder does not confirm that.
-    pub(super) async fn delete(&self, attachment: MailboxKey, holders: &[Location]) -> Result<(), BlobRefusal> {
+    ///
+    /// The manifest goes first. Its tombstone tells the other stores to finish the deletion, whereas a manifest that
+    /// had outlived the releases would wait for them again.
+    pub(super) async fn delete(&self, attachment: MailboxKey, finished: &Finished) -> Result<(), BlobRefusal> {
         let (mailbox, until_ms) = (convert::mailbox(&attachment), time::now().0);
         // An older release treats this as an ordinary purge, and needs the times.
         let purge = MailPurge { mailbox, released: true, until_ms, your_until_ms: until_ms, ..MailPurge::default() };
-        let confirmed = join_all(holders.iter().map(|holder| self.delete_at(holder, &purge))).await;
-        if confirmed.contains(&false) { Err(BlobRefusal::NoAnswer) } else { Ok(()) }
+        for holders in [&finished.manifest_holders, &finished.other_holders] {
+            if join_all(holders.iter().map(|holder| self.delete_at(holder, &purge))).await.contains(&false) {
+                return Err(BlobRefusal::NoAnswer);
+            }
+        }
+        Ok(())
     }
 
     async fn delete_at(&self, holder: &Location, purge: &MailPurge) -> bool {

@@ -37,11 +37,11 @@ use super::session::Location;
 use holders::Holders;
 pub use manifest::{MAX_RECIPIENTS, Manifest};
 use waystation_cluster::index::Topic;
-use waystation_domain::mailbox::attachment::{MANIFEST_RANK, RELEASE_RANK};
+use waystation_domain::mailbox::attachment::{MANIFEST_RANK, MAX_CHUNKS, RELEASE_RANK};
 use waystation_domain::mailbox::{MailboxKey, MessageKey, Quota, SenderKey};
 use waystation_platform::time;
 use waystation_runtime::join_phase::JoinPhase;
-use waystation_store::{NewBlob, Put, StoredBlob};
+use waystation_store::{MAX_MESSAGES, NewBlob, Put, StoredBlob};
 
 /// The time within which an upload must be finished.
 const UPLOAD_TIME: Duration = Duration::from_hours(20);
@@ -66,7 +66,8 @@ struct Finished {
     manifest: Manifest,
     /// The recipients whose release was not found.
     waiting: HashSet<MessageKey>,
-    holders: Vec<Location>,
+    manifest_holders: Vec<Location>,
+    other_holders: Vec<Location>,
 }
 
 /// Returns the chunk or the manifest with this rank as a blob.
@@ -133,17 +134,25 @@ impl Attachments {
         Err(BlobRefusal::NotFound)
     }
 
-    /// Fails if the sweep has deleted an upload as abandoned, or may be about to. Its sender would otherwise announce a
-    /// file whose first part is gone.
-    pub async fn check_upload(&self, attachment: MailboxKey) -> Result<(), BlobRefusal> {
-        match self.find_chunk(attachment, 1).await {
-            Ok((first, _)) if time::now().since(first.position.id.time()) < UPLOAD_TIME => Ok(()),
+    /// Fails unless all chunks of an upload are found, and the sweep is not about to delete them as abandoned. Its
+    /// sender would otherwise announce a file that nobody can fetch.
+    pub async fn check_upload(&self, attachment: MailboxKey, chunks: u64) -> Result<(), BlobRefusal> {
+        let (first, _) = self.find_chunk(attachment, 1).await?;
+        if time::now().since(first.position.id.time()) >= UPLOAD_TIME {
             // The request may be a repeat of one that has succeeded in time.
-            Ok(_) => self.find_finished(attachment).await.map(drop),
-            // A sender need not wait for a store that is down. That store finds the manifest when it returns.
-            Err(BlobRefusal::NoAnswer) => Ok(()),
-            Err(why) => Err(why),
+            return self.find_finished(attachment).await.map(drop);
         }
+        if chunks > MAX_CHUNKS {
+            return Err(BlobRefusal::AttachmentSize);
+        }
+        for from in (2..=chunks).step_by(MAX_MESSAGES) {
+            let ranks = (from..=chunks).take(MAX_MESSAGES).collect();
+            // The look-up reads no contents. Only a search can tell whether a chunk that it has missed is gone.
+            for rank in self.look_up_missing(attachment, ranks).await? {
+                self.find_chunk(attachment, rank).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Notes that a recipient needs an attachment no longer, and deletes it if no other recipient does.
@@ -161,7 +170,7 @@ impl Attachments {
             // Look again, so that of the last two recipients at least one sees the release of the other.
             finished = self.find_finished(attachment).await.unwrap_or(finished);
         }
-        if finished.waiting.is_empty() { self.delete(attachment, &finished.holders).await } else { Ok(()) }
+        if finished.waiting.is_empty() { self.delete(attachment, &finished).await } else { Ok(()) }
     }
 
     /// Stores a release beyond all quotas, because releases are what empties a full store. Each recipient has only one.
@@ -193,7 +202,14 @@ impl Attachments {
             let first = blobs().filter(|blob| blob.position.rank == MANIFEST_RANK).min_by_key(|blob| blob.position);
             if let Some(manifest) = first.and_then(|blob| Manifest::decode(&blob.body)) {
                 let waiting = &manifest.recipients - &blobs().map(|blob| blob.position.id.message()).collect();
-                return Ok(Finished { manifest, waiting, holders: stores });
+                let (mut manifest_holders, mut other_holders) = (Vec::new(), Vec::new());
+                for (store, page) in stores.into_iter().zip(&pages) {
+                    match page.iter().flatten().any(|blob| blob.position.rank == MANIFEST_RANK) {
+                        true => manifest_holders.push(store),
+                        false => other_holders.push(store),
+                    }
+                }
+                return Ok(Finished { manifest, waiting, manifest_holders, other_holders });
             }
             if !is_complete || first.is_some() || pages.iter().any(Result::is_err) {
                 return Err(self.unanswered(attachment).await);

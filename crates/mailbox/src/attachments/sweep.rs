@@ -7,14 +7,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{join_all, try_join_all};
+use futures::future::try_join_all;
 use tokio::time::Instant;
 
 use super::{Attachments, UPLOAD_TIME};
 use crate::local_store::FIRST_SWEEP;
-use crate::nodes::{Remote, convert};
 use crate::refusal::BlobRefusal;
-use waystation_cluster::proto::{MailKnown, frame::Body, reply};
 use waystation_domain::clock::Millis;
 use waystation_domain::mailbox::attachment::MANIFEST_RANK;
 use waystation_domain::mailbox::{MailboxKey, MessageKey};
@@ -95,7 +93,7 @@ impl Attachments {
         let is_abandoned = match self.find_finished(attachment).await {
             Ok(finished) if finished.waiting.is_empty() => {
                 // A holder that does not confirm the deletion finds its leftovers in its own sweep.
-                let _ = self.delete(attachment, &finished.holders).await;
+                let _ = self.delete(attachment, &finished).await;
                 return Ok(());
             }
             Err(BlobRefusal::NotFound) => {
@@ -113,10 +111,7 @@ impl Attachments {
     /// Whether a store in any region has the tombstone of the attachment's manifest.
     async fn was_deleted(&self, attachment: MailboxKey) -> Result<bool, StoreError> {
         let manifest = [MessageKey::of_rank(attachment, MANIFEST_RANK)];
-        let known = MailKnown { mailbox: convert::mailbox(&attachment), messages: convert::messages(&manifest) };
-        let ask = async |cluster| self.nodes.ask(&Remote::Cluster(cluster), Body::MailKnown(known.clone())).await;
-        let replies = join_all(self.context.cluster.federation.linked_clusters().into_iter().map(ask)).await;
-        Ok(replies.iter().any(|reply| matches!(reply, Ok(reply::Body::MailDone(done)) if !done.messages.is_empty()))
+        Ok(self.look_up_in_regions(attachment, &manifest).await.iter().any(|known| !known.messages.is_empty())
             || !self.acks.look_up(attachment, manifest.into(), &[]).await?.acknowledged.is_empty())
     }
 

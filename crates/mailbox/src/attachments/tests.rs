@@ -51,7 +51,7 @@ async fn an_upload_cannot_be_finished_after_twenty_hours_and_is_deleted_two_hour
     put(&node, finished, MANIFEST_RANK, Duration::ZERO).await;
     assert_eq!(left_after_sweep(&node, &all).await, [mailbox, finished, late, slow]);
     for (of, may_finish) in [(abandoned, false), (finished, true), (late, false), (slow, true)] {
-        assert_eq!(node.attachments.check_upload(of).await.is_ok(), may_finish);
+        assert_eq!(node.attachments.check_upload(of, 1).await.is_ok(), may_finish);
     }
 }
 

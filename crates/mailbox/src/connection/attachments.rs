@@ -68,7 +68,7 @@ impl Connections {
                 _ => return Err(BlobRefusal::Recipients),
             }
             let attachment = MailboxKey::attachment(&owner, &finish.attachment_id);
-            this.attachments.check_upload(attachment).await?;
+            this.attachments.check_upload(attachment, finish.chunks.unwrap_or(1)).await?;
             let (sender, lifetime, ttl) =
                 (session.sender, this.attachment_lifetime(finish.ttl_secs), this.context.config.ttl);
             let recipients = finish.recipient_ids.iter().map(|id| MessageKey::of_release(attachment, id)).collect();

@@ -354,6 +354,10 @@ impl Connections {
             ClientPayload::AttachmentRelease(release) => self.release_attachment(request, release),
             ClientPayload::AttachmentWithdraw(withdrawn) => self.withdraw_attachment(request, withdrawn),
             ClientPayload::Ping(_) if session.wants_answers() => request.pong(),
+            ClientPayload::CatchUp(_) if session.wants_answers() => {
+                request.pong();
+                self.delivery.catch_up(session);
+            }
             _ => self.ignore(request, FrameRefusal::Unexpected),
         }
     }

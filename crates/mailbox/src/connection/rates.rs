@@ -63,6 +63,7 @@ impl Rates {
             ClientPayload::AttachmentStore(_)
             | ClientPayload::AttachmentFinish(_)
             | ClientPayload::AttachmentRelease(_)
+            | ClientPayload::CatchUp(_)
             | ClientPayload::RoomQuery(_) => self.check_copy(session),
             ClientPayload::RecoveryProofStore(_) | ClientPayload::RecoveryProofQuery(_) => {
                 self.check_message(bucket, address, subject)?;

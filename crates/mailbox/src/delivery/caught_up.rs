@@ -2,6 +2,9 @@
 //!
 //! The backlog is the blobs that were waiting when the session began. If a store could not be read, or a blob could not
 //! be sent, the message also reports a *gap*: the reason why part of the backlog may be missing.
+//!
+//! With `CatchUp`, a client asks for the same about all blobs that have been stored until now. It needs that before it
+//! destroys a message for lack of another, which may be at a store that has since gone out of reach, or has returned.
 
 use std::sync::Arc;
 
@@ -14,13 +17,25 @@ use waystation_wire::vauchi::extensions::Reason;
 use waystation_wire::vauchi::outgoing::RelayPayload;
 
 impl Delivery {
-    /// Finds the stores that hold the backlog of a new session, and returns the hints for its offloaded blobs. It waits
+    /// Searches all stores again, delivers what the session has not had yet, and then sends another `CaughtUp`.
+    pub fn catch_up(self: &Arc<Self>, session: &Arc<Session>) {
+        {
+            let mut state = session.delivery.lock();
+            state.backlog.restart();
+            // The announcement of a node that shares this store may have been lost.
+            state.add_holder(None, MailboxKind::Blobs);
+            state.add_holder(None, MailboxKind::Devices);
+        }
+        self.wake(session);
+    }
+
+    /// Finds the stores that hold the backlog of a session, and returns the hints for its offloaded blobs. It waits
     /// for this cluster's stores, and for the federated clusters that have such blobs, because an offload moves the
     /// oldest. All other clusters are searched in the background.
     pub(super) async fn find_backlog(self: &Arc<Self>, session: &Arc<Session>) -> Vec<MailHint> {
         let (progress, mut searched) = watch::channel(Vec::new());
         // Check for missing stores before the search, because a store that comes back during the search is not asked.
-        let sees_all = session.wants_answers() && self.nodes.sees_all_stores();
+        let sees_all = session.wants_answers() && self.nodes.sees_all_blobs();
         if self.context.cluster.federation.is_federated() {
             // Search in the background, so that this cluster's blobs are not delayed by slow federated clusters.
             let (this, session) = (self.clone(), session.clone());
@@ -60,7 +75,7 @@ impl Delivery {
         if is_denied(MailboxKind::Blobs) || is_denied(MailboxKind::Devices) {
             return Some(Reason::NotOwner);
         }
-        let sees_all = self.nodes.sees_all_stores();
+        let sees_all = self.nodes.sees_all_blobs();
         let state = session.delivery.lock();
         if sees_all && !state.has_failed_holder() { state.backlog.gap() } else { Some(Reason::Unavailable) }
     }
@@ -69,7 +84,5 @@ impl Delivery {
 fn end_search(session: &Session, is_complete: bool) {
     let backlog = &mut session.delivery.lock().backlog;
     backlog.end_search();
-    if !is_complete {
-        backlog.add_gap(Reason::Unavailable);
-    }
+    backlog.is_unavailable |= !is_complete;
 }

@@ -36,7 +36,6 @@ use waystation_domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
 use waystation_observe::work::Work;
 use waystation_platform::backoff::Backoff;
 use waystation_store::{Page, PageLimit, StoreError, StoredBlob};
-use waystation_wire::vauchi::extensions::Reason;
 
 use holders::Marks;
 use memory::Allowance;
@@ -168,10 +167,12 @@ impl Delivery {
         let mut backoff = Backoff::new(RETRY.0, RETRY.1);
         let mut hints = None;
         let memory = Allowance::default();
-        if session.delivery.lock().is_first() {
-            hints = Self::leave_to_client(session, &self.find_backlog(session).await);
-        }
         while session.delivery.lock().next_pass() {
+            if session.delivery.lock().backlog.begin_search() {
+                hints = Self::leave_to_client(session, &self.find_backlog(session).await);
+                session.delivery.lock().repeat_pass();
+                continue;
+            }
             let delivered = self.deliver(session, &memory).await;
             if !matches!(delivered, Err(Stop::NoMemory)) {
                 memory.reset();
@@ -197,7 +198,7 @@ impl Delivery {
                 Err(Stop::Store(error)) => {
                     self.context.store_failed("delivery", &error);
                     self.context.metrics.work.failed(Work::Deliveries, &error);
-                    session.delivery.lock().backlog.add_gap(Reason::Unavailable);
+                    session.delivery.lock().backlog.is_unavailable = true;
                     self.report_backlog(session).await;
                     session.delivery.lock().repeat_pass();
                     let is_stopping = tokio::select! {
@@ -224,7 +225,7 @@ impl Delivery {
     async fn deliver_mailbox(self: &Arc<Self>, to: Recipient<'_>) -> Result<(), Stop> {
         let Recipient { session, kind, .. } = to;
         if !session.may_read(kind).await {
-            session.delivery.lock().backlog.add_gap(Reason::Unavailable);
+            session.delivery.lock().backlog.is_unavailable = true;
             return Ok(());
         }
         let out_of_order = session.delivery.lock().take_out_of_order(kind);
@@ -381,7 +382,7 @@ impl Delivery {
             // Skips a blob whose frame exceeds the outbox or the limit of a Noise message: sending it would close every
             // connection of this mailbox. The blobs behind it are still delivered.
             let Some(frames) = frames::encode(session, blob, kind) else {
-                session.delivery.lock().backlog.add_gap(Reason::TooLarge);
+                session.delivery.lock().backlog.has_too_large = true;
                 self.context.metrics.mailbox.undeliverable.inc();
                 continue;
             };

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -30,6 +31,11 @@ impl Nodes {
         *self.expected.lock() = nodes;
     }
 
+    /// Sets whether some node may have lost blobs that could still come back, with its volume or from a backup.
+    pub fn set_loss(&self, has_loss: bool) {
+        self.has_loss.store(has_loss, Ordering::Relaxed);
+    }
+
     /// Returns the expected nodes that are not live.
     pub fn absent(&self) -> Vec<NodeId> {
         let view = self.context.cluster.nodes();
@@ -42,6 +48,12 @@ impl Nodes {
         let view = self.context.cluster.nodes();
         self.expected.lock().iter().all(|node| view.members.contains_key(node))
             && self.store.absent_databases().is_empty()
+    }
+
+    /// Whether a blob that no store has is known to be gone. A node that has come back without its data answers, but
+    /// its answer proves nothing until the operator has dismissed the loss.
+    pub fn sees_all_blobs(&self) -> bool {
+        self.sees_all_stores() && !self.has_loss.load(Ordering::Relaxed)
     }
 
     /// Whether a store has a live node, or is down and may return with its blobs.
@@ -117,7 +129,7 @@ impl Nodes {
 
     /// Answers a federated cluster's request for the holders of these mailboxes in this cluster.
     pub async fn holders_in_cluster(&self, mailboxes: &[MailboxKey]) -> MailHeld {
-        let saw_all = self.sees_all_stores();
+        let saw_all = self.sees_all_blobs();
         let mut stores = self.ask_other_stores(mailboxes, &self.listed_for(mailboxes).await).await;
         // Read this node's store last. Other nodes that share it announce new blobs only once they have confirmed the
         // subscription, which the call above waits for.
@@ -128,7 +140,7 @@ impl Nodes {
             holders: holders
                 .map(|(store, mailboxes)| MailHolder { store: store.to_string(), mailboxes, pages: Vec::new() })
                 .collect(),
-            complete: saw_all && self.sees_all_stores(),
+            complete: saw_all && self.sees_all_blobs(),
             ..MailHeld::default()
         }
     }

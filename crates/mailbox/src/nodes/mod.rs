@@ -74,6 +74,7 @@ pub struct Nodes {
     has_void_listings: AtomicBool,
     /// All nodes whose disks may have blobs, whether they are live or not.
     expected: Mutex<BTreeSet<NodeId>>,
+    has_loss: AtomicBool,
     /// Permits for the bytes of attached blobs that wait for a look-up.
     attaching: Arc<Semaphore>,
     /// The number of view changes so far.
@@ -97,6 +98,7 @@ impl Nodes {
             callers: Subscriptions::new(),
             has_void_listings: AtomicBool::new(false),
             expected: Mutex::default(),
+            has_loss: AtomicBool::new(false),
             attaching: Arc::new(Semaphore::new(blobs::MAX_ATTACHING_BYTES)),
             views: AtomicU64::default(),
             lookups: Lookups::default(),

@@ -7,14 +7,18 @@ use waystation_wire::vauchi::extensions::Reason;
 #[derive(Debug, Default)]
 pub struct Backlog {
     phase: Phase,
-    /// Why a part of the backlog may be missing.
-    gap: Option<Reason>,
+    /// Whether a store that may have a part of the backlog could not be read.
+    pub is_unavailable: bool,
+    /// Whether a blob was too large for the connection.
+    pub has_too_large: bool,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
 enum Phase {
-    /// Not all holders are known yet.
+    /// The search for holders has not begun.
     #[default]
+    Requested,
+    /// Not all holders are known yet.
     Searching,
     /// All holders are known, so the next delivery pass will cover the whole backlog.
     SearchEnded,
@@ -24,6 +28,23 @@ enum Phase {
 }
 
 impl Backlog {
+    /// Begins a new backlog, unless the client still waits for the report on the last one. A blob that was too large is
+    /// not read again, so that gap remains.
+    pub fn restart(&mut self) {
+        if self.phase == Phase::Reported {
+            (self.phase, self.is_unavailable) = (Phase::Requested, false);
+        }
+    }
+
+    /// Returns true, once for each backlog, if its holders must be searched for now.
+    pub fn begin_search(&mut self) -> bool {
+        let is_due = self.phase == Phase::Requested;
+        if is_due {
+            self.phase = Phase::Searching;
+        }
+        is_due
+    }
+
     /// Records that the search for holders is over.
     pub fn end_search(&mut self) {
         if self.phase == Phase::Searching {
@@ -47,16 +68,10 @@ impl Backlog {
         is_due
     }
 
-    /// Records that blobs may be missing. `Unavailable` takes precedence over other reasons, because it tells the
-    /// client that more blobs may still arrive.
-    pub fn add_gap(&mut self, reason: Reason) {
-        if self.gap != Some(Reason::Unavailable) {
-            self.gap = Some(reason);
-        }
-    }
-
+    /// Returns why blobs may be missing. `Unavailable` takes precedence, because it tells the client that more blobs may
+    /// still arrive.
     pub fn gap(&self) -> Option<Reason> {
-        self.gap
+        self.is_unavailable.then_some(Reason::Unavailable).or(self.has_too_large.then_some(Reason::TooLarge))
     }
 }
 
@@ -67,6 +82,7 @@ mod tests {
     #[test]
     fn the_report_follows_the_first_pass_that_began_after_the_search() {
         let mut backlog = Backlog::default();
+        assert!(backlog.begin_search());
         backlog.begin_pass();
         backlog.end_search();
         assert!(!backlog.end_pass());

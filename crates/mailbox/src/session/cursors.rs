@@ -32,8 +32,6 @@ const MAX_OUT_OF_ORDER: usize = 1024;
 #[derive(Debug, Default)]
 pub struct DeliveryState {
     running: bool,
-    /// Whether the delivery task has run before.
-    started: bool,
     /// Whether new blobs may have arrived since the task last looked.
     woken: bool,
     here: Cursors,
@@ -97,11 +95,6 @@ impl DeliveryState {
             self.backlog.begin_pass();
         }
         self.running
-    }
-
-    /// Whether this is the first delivery task of the session.
-    pub fn is_first(&mut self) -> bool {
-        !std::mem::replace(&mut self.started, true)
     }
 
     pub fn repeat_pass(&mut self) {

@@ -30,8 +30,20 @@ const FEATURES: [&str; 8] = [
 const NOISE_FEATURE: &str = "noise_nk";
 
 /// The features that the relay announces in addition with the extension `answers`. A client need not ask for them.
-const APPLICATION_FEATURES: &[&str] =
-    &["ttl", "wake", "chain", "multicast", "held", "parts", "send_only", "challenge", "refuse", "room", "attachments"];
+const APPLICATION_FEATURES: &[&str] = &[
+    "ttl",
+    "wake",
+    "chain",
+    "multicast",
+    "held",
+    "parts",
+    "send_only",
+    "challenge",
+    "refuse",
+    "room",
+    "attachments",
+    "catch_up",
+];
 
 /// Returns the features that the relay announces.
 pub(super) fn features(noise: bool, answers: bool) -> impl Iterator<Item = &'static str> {

@@ -160,6 +160,9 @@ client_payloads! {
     /// A heartbeat, with the extension `answers`. Pages need it, because they cannot send a WebSocket ping.
     Ping {}
 
+    /// Asks for another `CaughtUp`, which covers all that has been stored until now, with the feature `catch_up`.
+    CatchUp {}
+
     /// Subscribes the mailbox to Web Push, with the feature `push`. The members have their names from the Push API.
     PushSubscribe<'a> {
         /// The URL at the push service.
@@ -222,6 +225,8 @@ client_payloads! {
         attachment_id: [u8; 32] = id,
         /// The keys of the recipients.
         recipient_ids: Vec<[u8; 32]> = ids,
+        /// The number of chunks, all of which the relay must find. Without it, the relay looks only for the first.
+        chunks: Option<u64> = optional_number,
         /// The lifetime of the attachment, if it is to be shorter than the relay's.
         ttl_secs: Option<NonZeroU64> = optional_positive,
     }

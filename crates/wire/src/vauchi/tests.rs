@@ -173,6 +173,7 @@ fn payload() -> impl Strategy<Value = ClientPayload<'static>> {
             ClientPayload::AccountRevoked(AccountRevoked { sender_id, recipient_id, timestamp, signature })
         }),
         Just(ClientPayload::Ping(super::payload::Ping {})),
+        Just(ClientPayload::CatchUp(super::payload::CatchUp {})),
         Just(ClientPayload::PushUnsubscribe(super::payload::PushUnsubscribe {})),
         any::<[String; 3]>().prop_map(|members| {
             let [endpoint, p256dh, auth] = members.map(Into::into);

@@ -284,6 +284,17 @@ impl Ledger {
         serving.map(|(key, _)| key.node.clone()).chain(self.lost_nodes(live, now).into_keys()).collect()
     }
 
+    /// Whether there is a loss that no operator has dismissed, or a node has come back and is not yet known to have
+    /// brought its data.
+    pub fn may_have_loss(&self, live: &Live) -> bool {
+        self.entries.iter().filter(|(key, _)| !is_live(key, live)).any(|(key, entry)| match live.get(&key.node) {
+            Some(successor) => {
+                entry.state <= State::Loss && verdict(key, entry, successor).is_some_and(|state| state <= State::Loss)
+            }
+            None => entry.state == State::Loss,
+        })
+    }
+
     /// The losses that no operator has dismissed, by topic and node, each with the time at which it was last found.
     pub fn losses(&self) -> BTreeMap<(Topic, NodeId), Millis> {
         let mut losses = BTreeMap::new();

@@ -5,6 +5,7 @@ mod limits;
 mod moves;
 mod releases;
 mod upgrade;
+mod uploads;
 
 use std::net::SocketAddr;
 use std::ops::Range;

@@ -1,11 +1,16 @@
 //! Who can end an attachment, and what a node that is out of reach means for it.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use futures::future::join_all;
+use waystation::cluster::proto::{frame::Body, reply};
 
 use super::*;
 use crate::support::admin::printed;
 use crate::support::backends::{apply, on_both_backends};
 use crate::support::cluster::{all_settle, heal, split};
+use crate::support::intercept::{self, Verdict};
 use crate::support::regions::Regions;
 use crate::support::{on_disk, until};
 
@@ -112,9 +117,9 @@ async fn a_region_that_is_cut_off_makes_its_chunks_wait_and_later_deletes_what_t
         let (near, far) = (&regions[0][0], &regions[1][0]);
         upload(far.public, 0..1).await;
         let (mut owner, mut client) = (user(near.public, OWNER).await, user(near.public, seed).await);
-        regions.split().await;
         ask(&mut owner, &store(1), &chunk(1)).await;
         ask(&mut owner, &finish(&[BOB]), b"").await;
+        regions.split().await;
         client.is_refused(&fetch(0), b"", "unavailable").await;
         ask(&mut client, &end, b"").await;
         assert_eq!((near.count_blobs(), far.count_blobs()), (0, 1));
@@ -139,4 +144,23 @@ async fn a_release_that_is_out_of_reach_only_delays_the_deletion() {
     assert_eq!(nodes[0].count_blobs(), 3);
     heal(&nodes).await;
     until("the attachment is deleted", || are_empty(&nodes)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_releases_stay_until_the_manifest_is_deleted() {
+    let nodes = TestNode::cluster(2, &[]).await;
+    upload(nodes[0].public, 0..1).await;
+    ask_as(nodes[0].public, OWNER, &finish(&[BOB, CAROL])).await;
+    ask_as(nodes[1].public, CAROL, &release()).await;
+    let fails = Arc::new(AtomicBool::new(true));
+    intercept::mailbox_frames(&nodes[0], move |_, body| match body {
+        Body::MailPurge(purge) if purge.released && fails.swap(false, Ordering::Relaxed) => {
+            Verdict::Reply(reply::Body::Failed("the disk is busy".to_owned()))
+        }
+        _ => Verdict::Pass,
+    });
+    user(nodes[1].public, BOB).await.is_refused(&release(), b"", "unavailable").await;
+    assert_eq!(nodes[1].count_blobs(), 1);
+    ask_as(nodes[1].public, BOB, &release()).await;
+    assert!(are_empty(&nodes));
 }
