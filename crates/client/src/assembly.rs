@@ -105,6 +105,8 @@ impl Assembly {
 pub(super) struct Assembler {
     assemblies: HashMap<Key, Assembly>,
     counted_bytes: usize,
+    /// The messages of which a chunk has found no room. They may be whole at the relay.
+    dropped: HashSet<Key>,
     handled: HashSet<(ClientId, MessageId)>,
     handled_in_order: VecDeque<(ClientId, MessageId)>,
 }
@@ -125,6 +127,7 @@ impl Assembler {
         let Chunk { id, total, offset, data, .. } = chunk;
         let cost = data.len() + ENTRY_BYTES;
         if data.len() < total && self.counted_bytes + cost > MAX_INCOMPLETE_BYTES {
+            self.dropped.insert(key);
             return Added::NoRoom;
         }
         let assembly = self.assemblies.entry(key).or_default();
@@ -167,10 +170,16 @@ impl Assembler {
         self.assemblies.values().flat_map(|assembly| assembly.blobs.iter().copied())
     }
 
-    /// Forgets all incomplete messages, and returns their blobs.
+    /// Whether a chunk has found no room since the last call of [`Assembler::clear`].
+    pub(super) fn has_dropped_chunk(&self) -> bool {
+        !self.dropped.is_empty()
+    }
+
+    /// Forgets all incomplete messages, and returns the blobs of those of which no chunk was dropped.
     pub(super) fn clear(&mut self) -> Vec<BlobId> {
+        let dropped = std::mem::take(&mut self.dropped);
         self.counted_bytes = 0;
-        self.assemblies.drain().flat_map(|(_, assembly)| assembly.blobs).collect()
+        self.assemblies.drain().filter(|(key, _)| !dropped.contains(key)).flat_map(|(_, it)| it.blobs).collect()
     }
 
     fn remove(&mut self, key: &Key) -> Assembly {
@@ -244,7 +253,8 @@ mod tests {
         }
         assert_eq!(assembler.add(blob(257), ALICE, beyond_gap(257)), Added::NoRoom);
         assert!(matches!(assembler.add(blob(0), ALICE, chunk(0..20)), Added::Complete(_)));
-        assert_eq!(assembler.clear().len(), 256);
+        assert_eq!(assembler.add(blob(258), ALICE, Chunk { offset: 1_000_000, ..beyond_gap(1) }), Added::NoRoom);
+        assert_eq!(assembler.clear().len(), 255, "a message that may be whole at the relay is offered for deletion");
         assert!(matches!(assembler.add(blob(257), ALICE, beyond_gap(257)), Added::Incomplete(_)));
     }
 

@@ -9,6 +9,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
+use tokio::time::Instant;
 use tokio_tungstenite::tungstenite::Message;
 
 use super::error::ClientError;
@@ -78,6 +79,11 @@ impl MailboxClient {
     /// Closes the connection and waits for the relay to close its side, for one second at most.
     pub async fn close(self) {
         socket::close(self.socket).await;
+    }
+
+    /// Returns the time of the last sign of life, which need not be a whole frame.
+    pub(super) fn alive_at(&self) -> Instant {
+        self.socket.get_ref().alive_at()
     }
 
     /// Encrypts a frame if the connection uses Noise. Frames must be enqueued in the order of these calls.

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use tokio_tungstenite::tungstenite;
 
 use super::Observer;
+use super::arrivals::BusyAt;
 use super::error::ClientError;
 pub use super::error::GaveUp;
 use super::mailbox_url::MailboxUrl;
@@ -80,6 +81,7 @@ pub struct Dialer {
     warnings: Vec<String>,
     /// The status with which each node has last refused a connection, and until when it wants no other.
     busy: Vec<Option<(StatusCode, Instant)>>,
+    line_busy_at: BusyAt,
 }
 
 impl Dialer {
@@ -90,6 +92,7 @@ impl Dialer {
         let backoff = Backoff::new(FIRST_BACKOFF, LONGEST_BACKOFF);
         Self {
             busy: vec![None; relay.urls.len()],
+            line_busy_at: BusyAt::new(Instant::now()),
             relay: relay.into(),
             required: None,
             identity: identity.into(),
@@ -177,7 +180,8 @@ impl Dialer {
             return Err(ClientError::Busy { status, retry_after: until - Instant::now() });
         }
         let authorization = (self.relay.token)().map_err(ClientError::Token)?;
-        let access = Access { outbound: self.relay.outbound.clone(), authorization };
+        let access =
+            Access { outbound: self.relay.outbound.clone(), authorization, busy_at: Some(self.line_busy_at.clone()) };
         let session = Session::open(&self.relay.urls[self.current], &access, &self.identity, wishes.clone()).await;
         if let Err(ClientError::Busy { status, retry_after }) = session {
             self.busy[self.current] = Some((status, Instant::now() + retry_after));
@@ -202,7 +206,12 @@ impl Dialer {
     }
 
     fn is_out_of_time(&mut self) -> bool {
-        self.failing_since.get_or_insert_with(Instant::now).elapsed() >= self.relay.retry_for
+        self.has_failed_for(self.relay.retry_for)
+    }
+
+    /// Whether this much time has passed without progress since a failure.
+    pub(super) fn has_failed_for(&mut self, time: Duration) -> bool {
+        self.failing_since.get_or_insert_with(Instant::now).elapsed() >= time
     }
 
     fn warn(&mut self, node: usize, text: String) {

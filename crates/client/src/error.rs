@@ -35,6 +35,12 @@ pub enum TransferError {
     /// A chunk does not match the pointer.
     #[error("a chunk is not the one that the sender has announced")]
     Altered,
+    /// The relay can be reached, but one connection after another has failed during the same request.
+    #[error("the connection keeps breaking: {0}")]
+    Broken(ClientError),
+    /// Some chunks of an upload are lost, or in a store that does not answer.
+    #[error("the relay cannot find all of its chunks, because a node is down or has lost them")]
+    Incomplete,
 }
 
 impl TransferError {
@@ -47,7 +53,7 @@ impl TransferError {
     /// Whether the relay could not serve the request for now, which says nothing about the attachment.
     #[must_use]
     pub fn is_outage(&self) -> bool {
-        matches!(self, Self::GaveUp(_))
+        matches!(self, Self::GaveUp(_) | Self::Broken(_))
             || matches!(self, Self::Refused { reason, .. } if reason == "unavailable" || reason == "rate_limited")
     }
 }

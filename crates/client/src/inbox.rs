@@ -72,8 +72,8 @@ pub struct Inbox {
     parts: Parts,
     assembler: Assembler,
     acknowledgments: Acknowledgments,
-    /// Whether a chunk has been dropped for lack of memory since the last fresh start.
-    has_dropped_chunk: bool,
+    /// Whether the last connection has delivered its backlog without a gap.
+    is_caught_up: bool,
     last_fresh_start: Instant,
 }
 
@@ -89,7 +89,7 @@ impl Inbox {
             parts: Parts::default(),
             assembler: Assembler::default(),
             acknowledgments: Acknowledgments::default(),
-            has_dropped_chunk: false,
+            is_caught_up: false,
             last_fresh_start: Instant::now(),
         }
     }
@@ -119,6 +119,7 @@ impl Inbox {
                 }
                 Reply::CaughtUp { gap } => {
                     self.dialer.progressed();
+                    self.is_caught_up = gap.is_none();
                     return Ok(Event::CaughtUp { gap });
                 }
                 Reply::Pong(_) if self.acknowledgments.unconfirmed().next().is_none() => return Ok(Event::Confirmed),
@@ -153,7 +154,13 @@ impl Inbox {
         self.assembler.incomplete()
     }
 
-    /// Has the relay delete the chunks of all incomplete messages.
+    /// Whether the current connection has delivered its whole backlog, so that a chunk that has not come is missing.
+    #[must_use]
+    pub fn is_caught_up(&self) -> bool {
+        self.is_caught_up && self.session.is_some()
+    }
+
+    /// Has the relay delete the chunks of the incomplete messages, unless only this client's memory was lacking.
     pub fn delete_incomplete(&mut self) {
         self.acknowledgments.add(self.assembler.clear());
     }
@@ -180,6 +187,7 @@ impl Inbox {
             let session = match &mut self.session {
                 Some(session) => session,
                 None => {
+                    self.is_caught_up = false;
                     self.acknowledgments.repeat_unconfirmed();
                     self.requests.repeat_unanswered();
                     let wishes = self.wishes();
@@ -228,10 +236,9 @@ impl Inbox {
     /// Forgets the incomplete messages and reconnects if their memory has run out. Some of them may have expired at the
     /// relay long ago, and a node delivers a dropped chunk again only on a new connection.
     fn start_afresh_if_due(&mut self) {
-        if self.has_dropped_chunk && self.last_fresh_start.elapsed() >= REFETCH_INTERVAL {
+        if self.assembler.has_dropped_chunk() && self.last_fresh_start.elapsed() >= REFETCH_INTERVAL {
             self.assembler.clear();
-            self.session = None;
-            (self.has_dropped_chunk, self.last_fresh_start) = (false, Instant::now());
+            (self.session, self.last_fresh_start) = (None, Instant::now());
         }
     }
 
@@ -274,10 +281,7 @@ impl Inbox {
                 self.dialer.observer.progress(received as u64, Some(total as u64))
             }
             Added::Obsolete(blobs) => self.acknowledgments.add(blobs),
-            Added::NoRoom => {
-                self.has_dropped_chunk = true;
-                return Some(Event::NoRoom);
-            }
+            Added::NoRoom => return Some(Event::NoRoom),
         }
         None
     }

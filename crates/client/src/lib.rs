@@ -5,6 +5,7 @@
 //! |---|---|
 //! | [`url`], [`mailbox_url`] | the address of a relay, and that address with a Noise key |
 //! | [`socket`] | opens a WebSocket, with TLS and a token if necessary |
+//! | `arrivals` | notes when bytes have last arrived |
 //! | `connection` | writes and reads the frames of the mailbox protocol |
 //! | `session` | proves that the client has its key, and notices when a node stops answering |
 //! | [`dialer`] | picks a node, and decides when to try again and when to give up |
@@ -16,6 +17,7 @@
 //! | [`error`], [`reasons`] | why a connection fails, and what the relay's refusals mean |
 
 mod acknowledgments;
+mod arrivals;
 pub mod assembly;
 pub mod connection;
 pub mod dialer;

@@ -14,6 +14,7 @@ use super::error::{ClientError, TransferError};
 use super::reasons;
 use super::session::Session;
 use waystation_platform::backoff::Backoff;
+use waystation_wire::attachment::AttachmentId;
 use waystation_wire::vauchi::handshake::Handshake;
 use waystation_wire::vauchi::payload::ClientPayload;
 use waystation_wire::vauchi::reply::{Refusal, Reply};
@@ -31,9 +32,14 @@ const LONGEST_BACKOFF: Duration = Duration::from_secs(15);
 /// The least time between two changes of the node after a refusal, which the next node may well repeat.
 const MOVE_INTERVAL: Duration = Duration::from_secs(10);
 
+/// A request counts as failing once this many connections have broken while it was waiting for its answer.
+const MAX_BREAKS: u32 = 5;
+
 #[derive(Debug)]
 pub(super) struct Pipeline {
     pub(super) dialer: Dialer,
+    /// The upload that has begun on the current connection, whose node therefore has all of it.
+    pub(super) begun_here: Option<AttachmentId>,
     session: Option<Session>,
     /// The requests that have not succeeded, oldest first.
     queue: VecDeque<ClientPayload<'static>>,
@@ -54,6 +60,7 @@ impl Pipeline {
     pub(super) fn new(dialer: Dialer) -> Self {
         Self {
             dialer,
+            begun_here: None,
             session: None,
             queue: VecDeque::new(),
             sent: 0,
@@ -93,7 +100,10 @@ impl Pipeline {
     pub(super) async fn session(&mut self) -> Result<&mut Session, GaveUp> {
         let session = match self.session.take() {
             Some(session) => session,
-            None => self.dialer.connect(&Handshake { send_only: true, ..Handshake::default() }).await?,
+            None => {
+                self.begun_here = None;
+                self.dialer.connect(&Handshake { send_only: true, ..Handshake::default() }).await?
+            }
         };
         Ok(self.session.insert(session))
     }
@@ -105,9 +115,10 @@ impl Pipeline {
         }
     }
 
-    /// Waits until the oldest request has succeeded, and returns its chunk if it is a fetch. A refusal that may pass is
+    /// Waits until the oldest request has succeeded, and returns its chunk if it is a fetch. A failure that may pass is
     /// retried for the time of `patience`. Without a request, this only keeps the connection alive. Cancel-safe.
     pub(super) async fn next(&mut self, patience: Duration) -> Result<Bytes, TransferError> {
+        let mut breaks = 0;
         loop {
             if let Some(retry_at) = self.refused.map(|(_, at)| at).max(self.paused_until) {
                 sleep_until(retry_at).await;
@@ -123,6 +134,10 @@ impl Pipeline {
                     self.session = None;
                     self.rewind();
                     self.dialer.lost(&error)?;
+                    breaks += 1;
+                    if breaks >= MAX_BREAKS && self.dialer.has_failed_for(patience) {
+                        return Err(TransferError::Broken(error));
+                    }
                 }
             }
         }

@@ -107,10 +107,6 @@ impl Requests {
             Reply::Answer { message_id, refusal } if message_id == *id => match (self.queue.front(), refusal) {
                 (Some(Request::Send { data, .. }), None) if *end < data.len() => self.stored_bytes = *end,
                 (_, None) => self.end(Ok(Vec::new())),
-                // The blob has gone with those of a sender who was refused a moment ago.
-                (Some(Request::Refuse(..)), Some(Refusal { reason, .. })) if reason == "not_found" => {
-                    self.end(Ok(Vec::new()));
-                }
                 (_, Some(Refusal { reason, retry_after: Some(wait) })) if reason == "rate_limited" => {
                     self.paused_until = Some(Instant::now() + wait);
                 }

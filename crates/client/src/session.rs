@@ -1,9 +1,8 @@
 //! A mailbox connection that has proven its key and uses the extensions `answers` and `raw`.
 //!
 //! The session also tells a frozen node from a slow line. It sends the protocol's `Ping` every few seconds, and fails
-//! if nothing at all arrives while that ping is unanswered. Large transfers in either direction produce signs of life
-//! every 32 KiB: the node delivers a blob in parts, and the session uploads one in fragments with a WebSocket ping
-//! after each.
+//! if not a single byte arrives while that ping is unanswered. An upload goes in fragments with a WebSocket ping after
+//! each, so the bytes that have left produce signs of life too.
 
 use std::time::Duration;
 
@@ -111,7 +110,13 @@ impl Session {
                     return reply;
                 }
                 () = sleep_until(deadline) => if is_unanswered {
-                    return Err(ClientError::TimedOut { seconds: SILENCE_TIMEOUT.as_secs() });
+                    let until = self.client.alive_at() + SILENCE_TIMEOUT;
+                    if until <= deadline {
+                        return Err(ClientError::TimedOut { seconds: SILENCE_TIMEOUT.as_secs() });
+                    }
+                    // The node needs signs of life as well, and its own pings are queued behind the transfer.
+                    self.client.enqueue(Message::Ping(Bytes::new()));
+                    self.heartbeat = Heartbeat::UnansweredUntil(until);
                 }
             }
         }
@@ -169,13 +174,12 @@ fn with_reason(error: ClientError) -> ClientError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use waystation_outbound::{Outbound, public_roots};
 
     #[tokio::test]
     async fn a_session_fails_when_its_heartbeat_stays_unanswered() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("ws://{}", listener.local_addr().unwrap()).parse().unwrap();
-        let access = Access { outbound: Outbound::direct(public_roots(&Default::default())), authorization: None };
+        let access = Access::default();
         let accept = async { tokio_tungstenite::accept_async(listener.accept().await.unwrap().0).await.unwrap() };
         let (client, _frozen) = tokio::join!(MailboxClient::open(&url, ConnectOptions::BUSY, &access), accept);
 

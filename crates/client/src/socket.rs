@@ -15,6 +15,7 @@ use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::{WebSocketStream, client_async_with_config};
 
+use super::arrivals::{BusyAt, Watched};
 use super::error::ClientError;
 use super::url::RelayUrl;
 use waystation_domain::causes::with_causes;
@@ -53,6 +54,8 @@ pub struct Access {
     pub outbound: Outbound,
     /// The value of the header `Authorization`, for a relay that requires a token.
     pub authorization: Option<HeaderValue>,
+    /// Shared by the connections that one client has at a time.
+    pub(super) busy_at: Option<BusyAt>,
 }
 
 /// The default trusts the public authorities and the machine's, and has neither a proxy nor a token.
@@ -61,7 +64,7 @@ impl Default for Access {
         static PUBLIC: LazyLock<Outbound> = LazyLock::new(|| {
             Outbound::direct(waystation_outbound::public_roots(&waystation_platform::process_environment()))
         });
-        Self { outbound: PUBLIC.clone(), authorization: None }
+        Self { outbound: PUBLIC.clone(), authorization: None, busy_at: None }
     }
 }
 
@@ -71,7 +74,7 @@ pub trait Transport: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin> Transport for T {}
 
 /// A client's side of a WebSocket.
-pub type WebSocket = WebSocketStream<Box<dyn Transport>>;
+pub type WebSocket = WebSocketStream<Watched>;
 
 /// Connects to the relay at `url`, and opens a WebSocket to `websocket_url`, which is one of that relay's routes.
 pub async fn open(
@@ -91,7 +94,7 @@ pub async fn open(
         } else {
             Box::new(connect_tcp(&url.authority(), options.source).await?)
         };
-        Ok(client_async_with_config(request, transport, Some(config)).await?.0)
+        Ok(client_async_with_config(request, Watched::new(transport, access.busy_at.clone()), Some(config)).await?.0)
     })
     .await
 }

@@ -1,5 +1,6 @@
 //! Uploads, downloads and deletes attachments, one at a time and through reconnects.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
@@ -54,12 +55,15 @@ impl Transfers {
             tokio::select! {
                 biased;
                 chunk = chunks.recv(), if is_open && self.0.has_room() => match chunk {
-                    Some((index, chunk)) => self.0.push(ClientPayload::AttachmentStore(AttachmentStore {
-                        attachment_id: id.0,
-                        index: index.into(),
-                        ttl_secs: ttl_secs(expires_at),
-                        ciphertext: chunk.into(),
-                    })),
+                    Some((index, chunk)) => {
+                        self.0.begun_here = if index == 0 { Some(id) } else { self.0.begun_here };
+                        self.0.push(ClientPayload::AttachmentStore(AttachmentStore {
+                            attachment_id: id.0,
+                            index: index.into(),
+                            ttl_secs: ttl_secs(expires_at),
+                            ciphertext: chunk.into(),
+                        }));
+                    }
                     None => is_open = false,
                 },
                 stored = self.0.next(patience) => stored.map(|_| on_stored())?,
@@ -68,17 +72,55 @@ impl Transfers {
         Ok(())
     }
 
-    /// Ends an upload whose chunks are all stored. The relay keeps it until these recipients have released it.
+    /// Ends an upload if all its chunks are found. The relay keeps it until these recipients have released it. A store
+    /// that does not answer is awaited for the time of `patience`.
     pub async fn finish(
         &mut self,
-        id: AttachmentId,
+        file: &Pointer,
         recipients: &[ClientId],
         expires_at: Option<Instant>,
+        patience: Duration,
     ) -> Result<(), TransferError> {
-        let recipient_ids = recipients.iter().map(|recipient| recipient.0).collect();
+        let (began, retry_for) = (Instant::now(), self.0.dialer.retry_for());
+        loop {
+            match self.try_finish(file, recipients, expires_at, patience.min(retry_for)).await {
+                Err(TransferError::Refused { reason, .. }) if reason == "not_found" || reason == "unavailable" => {
+                    return Err(TransferError::Incomplete);
+                }
+                Err(TransferError::Refused { may_pass: true, .. } | TransferError::Broken(_))
+                    if began.elapsed() < retry_for => {}
+                ended => return ended,
+            }
+        }
+    }
+
+    async fn try_finish(
+        &mut self,
+        file: &Pointer,
+        recipients: &[ClientId],
+        expires_at: Option<Instant>,
+        patience: Duration,
+    ) -> Result<(), TransferError> {
+        let (recipient_ids, chunks) = (recipients.iter().map(|to| to.0).collect(), Some(file.chunks().into()));
         let finish =
-            AttachmentFinish { attachment_id: id.0, recipient_ids, chunks: None, ttl_secs: ttl_secs(expires_at) };
-        self.ask(ClientPayload::AttachmentFinish(finish), self.0.dialer.retry_for()).await
+            AttachmentFinish { attachment_id: file.id.0, recipient_ids, chunks, ttl_secs: ttl_secs(expires_at) };
+        self.ask(ClientPayload::AttachmentFinish(finish), patience).await?;
+        // A node without this feature does not count the chunks. If others may have some, only fetching proves them.
+        if !self.0.session().await?.terms.offers("catch_up") && self.0.begun_here != Some(file.id) {
+            let mut download = self.download(self.0.dialer.identity.id(), file, 0..file.chunks());
+            while download.next(patience).await?.is_some() {}
+        }
+        Ok(())
+    }
+
+    /// Fails unless the relay has the first chunk of one of this client's attachments.
+    pub async fn find(&mut self, id: AttachmentId) -> Result<(), TransferError> {
+        let fetch = AttachmentFetch { owner_id: self.0.dialer.identity.id().0, attachment_id: id.0, index: 0 };
+        match self.ask(ClientPayload::AttachmentFetch(fetch), Duration::ZERO).await {
+            // The chunk is there, but does not fit a frame of Noise.
+            Err(TransferError::Refused { reason, .. }) if reason == "too_large" => Ok(()),
+            other => other,
+        }
     }
 
     /// Deletes one of this client's attachments, whether it is finished or not.
@@ -104,10 +146,10 @@ impl Transfers {
         }
     }
 
-    /// Starts to fetch a file from the chunk with the index `first`.
-    pub fn download<'a>(&'a mut self, owner: ClientId, pointer: &'a Pointer, first: u32) -> Download<'a> {
+    /// Starts to fetch the chunks of a file that have these indices.
+    pub fn download<'a>(&'a mut self, owner: ClientId, pointer: &'a Pointer, chunks: Range<u32>) -> Download<'a> {
         self.0.clear();
-        Download { pipeline: &mut self.0, owner, pointer, next: first, asked: first, end: pointer.chunks() }
+        Download { pipeline: &mut self.0, owner, pointer, next: chunks.start, asked: chunks.start, end: chunks.end }
     }
 
     /// Closes the connection. A later request opens another.
@@ -135,7 +177,7 @@ pub struct Download<'a> {
 }
 
 impl Download<'_> {
-    /// Returns the verified data of the next chunk. A refusal that may pass is retried for the time of `patience`.
+    /// Returns the verified data of the next chunk. A failure that may pass is retried for the time of `patience`.
     pub async fn next(&mut self, patience: Duration) -> Result<Option<Vec<u8>>, TransferError> {
         if self.next >= self.end {
             return Ok(None);

@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::num::NonZeroU64;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
@@ -224,6 +224,7 @@ fn url(text: &str) -> Result<MailboxUrl, Failure> {
 
 fn recipient(text: &str) -> Result<ClientId, String> {
     unquoted(text).parse().map_err(|error| match error {
+        _ if Path::new(text).exists() => "this is a file: repeat --attach or --file before each file".to_owned(),
         KeyError::IdForm => format!("{error}. The message itself comes from standard input or from --file"),
         other => other.to_string(),
     })

@@ -1,7 +1,7 @@
 //! `send --attach`: uploads a file once, and then sends each recipient its pointer.
 //!
 //! An upload that a later run can continue stays at the relay if the line is lost or the process is terminated. Any
-//! other failure, and Ctrl-C, withdraws it.
+//! other failure, and Ctrl-C, withdraws it. If the relay cannot find all chunks, a file starts over and a stream fails.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -15,8 +15,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::checkpoint::{Checkpoint, MAX_AGE, Progress};
-use super::downloads::is_gone;
+use super::checkpoint::{ANNOUNCED, Checkpoint, MAX_AGE, Progress};
 use super::input::Attached;
 use super::partial::remove;
 use super::status::Status;
@@ -31,6 +30,12 @@ use waystation_wire::attachment::{AttachmentId, ChunkSealer};
 
 /// The time that is spent on withdrawing an unfinished upload. The relay deletes it within a day anyway.
 const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How often a file starts over because the relay lacks some of its chunks.
+pub(super) const MAX_RESTARTS: u32 = 3;
+
+/// A file starts over if a node with some of its chunks stays away for this long, and for as long as the upload took.
+const NODE_PATIENCE: Duration = Duration::from_secs(15);
 
 /// The result of sending one input.
 pub(super) struct Sent {
@@ -78,14 +83,17 @@ impl Attacher {
         outbox: &mut Outbox,
         contents: Attached,
         path: Option<&Path>,
+        restarts: u32,
     ) -> anyhow::Result<Sent> {
-        let file = if let Attached::File(file) = &contents { Some(file.clone()) } else { None };
+        let copy = contents.try_clone().filter(|_| restarts > 0);
         let mut upload = self.begin(contents, path).await?;
-        let resumed = file.filter(|_| upload.progress.chunk_bytes > 0);
         let (sealer, stop) = (self.sealer(&upload.progress)?, self.stop.clone());
         let time_left = self.lifetime.map(|lifetime| lifetime.saturating_sub(upload.progress.age()));
         let (expires_at, recipients) = (time_left.map(|left| Instant::now() + left), outbox.recipients());
-        let uploading = timeout(time_left.unwrap_or(Duration::MAX), self.upload(&mut upload, &recipients, expires_at));
+        let uploading = timeout(
+            time_left.unwrap_or(Duration::MAX),
+            self.upload(&mut upload, &recipients, expires_at, copy.is_some()),
+        );
         let ended = stop.run_until_cancelled(uploading).await;
         let (uploaded, mut may_continue) = match ended {
             Some(Ok(result)) => {
@@ -99,10 +107,16 @@ impl Attacher {
                 (Err(anyhow!("the command was interrupted")), is_terminated)
             }
         };
-        if let Some(file) = resumed.filter(|_| uploaded.as_ref().is_err_and(is_gone)) {
-            // The relay has dropped what the earlier run uploaded, so this one begins again under a new id.
+        if let (Some(copy), Err(error)) = (copy, &uploaded)
+            && error
+                .downcast_ref()
+                .is_some_and(|it: &TransferError| it.is_gone() || matches!(it, TransferError::Incomplete))
+        {
+            // The upload gets a new id, because the relay may have deleted the old one for good.
+            self.status.warn(&format!("the upload starts over: {error}"));
             upload.checkpoint.take().map(|checkpoint| remove(&checkpoint.path)).transpose()?;
-            return Box::pin(self.send(outbox, Attached::File(file), path)).await;
+            self.abandon(&upload.progress).await?;
+            return Box::pin(self.send(outbox, copy, path, restarts - 1)).await;
         }
         let (Progress { chunk_bytes, finished, .. }, size) = (upload.progress, upload.size.unwrap_or(0));
         let outcomes = if let Err(error) = uploaded {
@@ -119,6 +133,10 @@ impl Attacher {
             let refused = outcomes.iter().filter(|outcome| outcome.is_refused && recipients.contains(&outcome.to));
             let refused = Vec::from_iter(refused.map(|outcome| outcome.to));
             may_continue = refused.is_empty() && outcomes.iter().any(|it| it.failure.is_some() && !it.is_refused);
+            if outcomes.iter().all(|outcome| outcome.failure.is_none()) {
+                upload.progress.stored = ANNOUNCED;
+                upload.save();
+            }
             self.release(sealer.id(), &refused).await;
             outcomes
         };
@@ -167,15 +185,17 @@ impl Attacher {
         Ok(Upload { id: self.sealer(&progress)?.id(), contents: Some(contents), progress, checkpoint, size })
     }
 
-    /// Stores the missing chunks, and finishes the upload.
+    /// Stores the missing chunks, and finishes the upload. An upload that an earlier run has finished but not announced
+    /// is finished again, because its node may have died since.
     async fn upload(
         &mut self,
         upload: &mut Upload,
         to: &[ClientId],
         expires_at: Option<Instant>,
+        may_restart: bool,
     ) -> anyhow::Result<()> {
         ensure!(!to.is_empty(), "it was not sent, because an earlier message has failed");
-        let Some(contents) = upload.contents.take().filter(|_| upload.progress.finished.is_none()) else {
+        let Some(contents) = upload.contents.take().filter(|_| upload.progress.stored != ANNOUNCED) else {
             return Ok(());
         };
         let (chunk_bytes, limit) = self.transfers.limits().await?;
@@ -185,7 +205,7 @@ impl Attacher {
             upload.save();
         }
         let (start, sealer, (sender, chunks)) = (upload.progress, self.sealer(&upload.progress)?, mpsc::channel(2));
-        let id = upload.id;
+        let (id, began) = (upload.id, Instant::now());
         let reader = spawn_blocking(move || seal_chunks(contents, &start, &sealer, limit, &sender));
         let on_stored = || {
             upload.progress.stored += 1;
@@ -193,9 +213,11 @@ impl Attacher {
             self.status.progress(u64::from(upload.progress.stored) * u64::from(start.chunk_bytes), upload.size);
         };
         self.transfers.store(id, chunks, expires_at, on_stored).await?;
-        upload.size = Some(reader.await??);
-        self.transfers.finish(id, to, expires_at).await?;
-        upload.progress.finished = Some(time::now());
+        let size = *upload.size.insert(reader.await??);
+        let file = self.sealer(&start)?.pointer(size, start.chunk_bytes, String::new(), String::new());
+        let patience = if may_restart { began.elapsed().max(NODE_PATIENCE) } else { Duration::MAX };
+        self.transfers.finish(&file, to, expires_at, patience).await?;
+        upload.progress.finished.get_or_insert_with(time::now);
         upload.save();
         Ok(())
     }
@@ -248,6 +270,7 @@ fn seal_chunks(
                 data = file.read_at(offset, chunk_bytes)?;
                 file.metadata.len().min(offset + chunk_bytes)
             }
+            Attached::Small(bytes) => offset + bytes.take(chunk_bytes).read_to_end(&mut data)? as u64,
             Attached::Stream(stream) => offset + stream.take(chunk_bytes).read_to_end(&mut data)? as u64,
         };
         check_size(end, limit)?;

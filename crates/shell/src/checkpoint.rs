@@ -21,6 +21,9 @@ use waystation_wire::attachment::AttachmentId;
 /// The relay finishes no upload that began longer ago.
 pub(super) const MAX_AGE: Duration = Duration::from_secs(20 * 3600);
 
+/// The value of [`Progress::stored`] once all pointers are stored too, so that the file may have been fetched.
+pub(super) const ANNOUNCED: u32 = u32::MAX;
+
 /// More than a checkpoint has.
 const MAX_BYTES: u64 = 1024;
 

@@ -49,7 +49,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) enum Stage {
     /// Nothing: it has been shown or has failed, and stays at the relay.
     Left,
-    /// It could not be written to the pipe, and is handed back after a pause.
+    /// It could not be fetched for the pipe or the command, and is handed back after a pause.
     Postponed,
     Fetch(Arc<Folder>),
     Release,
@@ -206,6 +206,7 @@ impl Job {
         let is_worth_waiting = match error.downcast_ref() {
             Some(TransferError::Refused { may_pass, .. }) => *may_pass,
             Some(TransferError::Altered) => false,
+            Some(TransferError::Broken(_)) => true,
             _ if error.downcast_ref::<io::Error>().is_some_and(|it| it.kind() == ErrorKind::ResourceBusy) => true,
             _ => retry_for == Duration::MAX,
         };
@@ -252,7 +253,8 @@ async fn fetch(
         whole => return Ok(Turn::Done(whole)),
     };
     let (first, began) = ((partial.received() / u64::from(pointer.chunk_bytes)) as u32, Instant::now());
-    let (mut download, mut end) = (transfers.download(message.from, pointer, first), pointer.offset(first));
+    let (mut download, mut end) =
+        (transfers.download(message.from, pointer, first..pointer.chunks()), pointer.offset(first));
     loop {
         let data = match download.next(Duration::ZERO).await {
             Ok(Some(data)) => data,

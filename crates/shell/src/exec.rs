@@ -1,6 +1,7 @@
 //! `receive --exec`: gives each message to one run of a command, and with `--reply` has its output sent back.
 //!
-//! One message is handled at a time, so the command sees them in the relay's order and never runs beside itself.
+//! One message is handled at a time, so the command sees them in the relay's order and never runs beside itself. Only
+//! an attachment that cannot be fetched is passed over.
 
 use std::ffi::OsString;
 use std::future::pending;
@@ -9,19 +10,21 @@ use std::pin::Pin;
 use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::pipe;
 use tokio::process::{Child, Command};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep_until};
 
-use super::downloads::is_gone;
 use super::names::safe_name;
 use super::output::{as_text, rfc3339};
 use super::queue::{Job, Queue};
 use waystation_client::assembly::Message;
 use waystation_client::dialer::Dialer;
+use waystation_client::error::TransferError;
 use waystation_client::requests::Request;
 use waystation_client::transfers::{Download, Transfers};
 use waystation_platform::unnamed_file;
@@ -29,6 +32,9 @@ use waystation_wire::blob::MAX_MESSAGE_BYTES;
 
 /// The longest wait for a node that goes down in the middle of a streamed attachment, while all other messages wait.
 pub(super) const STREAM_PATIENCE: Duration = Duration::from_secs(60);
+
+/// The wait for an attachment's first chunk, so that a brief fault does not change the order of the messages.
+const START_PATIENCE: Duration = Duration::from_secs(5);
 
 /// A script that holds the command's input open, and kills the command's process group unless it is told that the
 /// attachment is whole. The command thus never sees the end of a truncated stream, even if this process is killed.
@@ -38,8 +44,8 @@ const GUARD: &str = "trap '' HUP INT TERM; read -r whole || kill -s KILL 0";
 pub(super) enum Step {
     /// The relay may delete the message.
     Handled(Message),
-    /// The message points to an attachment that the relay does not have any more.
-    Gone(Message),
+    /// The message points to an attachment that cannot be fetched. It has left the queue, and holds back nothing.
+    Unfetched(Message, anyhow::Error),
     /// The caller must make this request, and pass its result to [`Exec::replied`].
     Reply(Request),
     /// The sender's messages are held back, for this reason.
@@ -55,6 +61,8 @@ pub(super) struct Exec {
     replies: bool,
     /// Whether a failed message is tried again, or left to the next `receive`.
     retries: bool,
+    /// The wait for the next attachment's first chunk. There is none while downloads fail, or each would add its own.
+    patience: Duration,
     pub(super) queue: Queue,
     /// The job that has its turn, with the run of the command until that has ended.
     current: Option<(Job, Option<Run>)>,
@@ -62,7 +70,7 @@ pub(super) struct Exec {
 
 impl Exec {
     pub(super) fn new(command: OsString, dialer: Dialer, replies: bool, retries: bool) -> Self {
-        Self { command, dialer, replies, retries, queue: Queue::default(), current: None }
+        Self { command, dialer, replies, retries, patience: START_PATIENCE, queue: Queue::default(), current: None }
     }
 
     /// Whether a message is in the command's hands, or its reply is on its way.
@@ -76,7 +84,13 @@ impl Exec {
             let job = self.next_job().await;
             let run: Run = match job.reply.clone() {
                 Some(reply) => Box::pin(async { Ok(reply) }),
-                None => Box::pin(run(self.command.clone(), job.message.clone(), self.dialer.clone(), self.replies)),
+                None => Box::pin(run(
+                    self.command.clone(),
+                    job.message.clone(),
+                    self.dialer.clone(),
+                    self.replies,
+                    self.patience,
+                )),
             };
             self.current = Some((job, Some(run)));
         }
@@ -85,12 +99,18 @@ impl Exec {
         let Some(run) = running else { return pending().await };
         let output = run.await;
         *running = None;
+        if job.message.pointer.is_some() && output.is_ok() {
+            self.patience = START_PATIENCE;
+        }
         match output {
             Ok(output) if !output.is_empty() => {
                 job.reply = Some(output.clone());
                 Some(Step::Reply(Request::reply(&job.message, output)))
             }
-            Err(error) if is_gone(&error) => self.current.take().map(|(job, _)| Step::Gone(self.queue.finish(job))),
+            Err(error) if error.is::<TransferError>() => {
+                self.patience = Duration::ZERO;
+                self.current.take().map(|(job, _)| Step::Unfetched(self.queue.finish(job), error))
+            }
             other => self.end(other.map(drop).map_err(|error| format!("{error:#}"))),
         }
     }
@@ -124,7 +144,13 @@ impl Exec {
 }
 
 /// Runs the command for one message, and returns its output if it `replies`. Dropping the future kills the command.
-async fn run(line: OsString, message: Message, dialer: Dialer, replies: bool) -> anyhow::Result<Bytes> {
+async fn run(
+    line: OsString,
+    message: Message,
+    dialer: Dialer,
+    replies: bool,
+    patience: Duration,
+) -> anyhow::Result<Bytes> {
     let mut command = Command::new("/bin/sh");
     command
         .args(["-c".into(), line])
@@ -144,14 +170,14 @@ async fn run(line: OsString, message: Message, dialer: Dialer, replies: bool) ->
         .env("WAYSTATION_SIZE", pointer.size.to_string())
         .env("WAYSTATION_CAPTION", as_text(&pointer.caption).unwrap_or_default());
     let mut transfers = Transfers::new(&dialer);
-    let output = stream(command, transfers.download(message.from, pointer, 0)).await;
+    let output = stream(command, transfers.download(message.from, pointer, 0..pointer.chunks()), patience).await;
     transfers.close().await;
     output
 }
 
 /// Runs the command while an attachment arrives. It is not started unless the first chunk can be fetched.
-async fn stream(mut command: Command, mut download: Download<'_>) -> anyhow::Result<Bytes> {
-    let mut next = download.next(Duration::ZERO).await?;
+async fn stream(mut command: Command, mut download: Download<'_>, patience: Duration) -> anyhow::Result<Bytes> {
+    let mut next = download.next(patience).await?;
     let (reader, writer) = io::pipe()?;
     let mut guard = Command::new("/bin/sh");
     guard.args(["-c", GUARD]).stdout(writer.try_clone()?).process_group(0);
@@ -171,9 +197,31 @@ async fn stream(mut command: Command, mut download: Download<'_>) -> anyhow::Res
         anyhow::Ok(to_guard.write_all(b"\n").await?)
     };
     let child = start(command, reader)?;
-    let ended = async { tokio::try_join!(outcome(child), feed) }.await;
+    let ended = tokio::select! {
+        ended = async { tokio::try_join!(outcome(child), feed) } => ended.map(|(output, ())| output),
+        failed = kill_at_prompt(group) => failed,
+    };
     guard.wait().await?;
-    Ok(ended?.0)
+    ended
+}
+
+/// Kills a process group once the terminal has stopped it. That happens as soon as it asks for a password, because it
+/// is not in the foreground, and nothing would ever continue it.
+async fn kill_at_prompt<T>(group: u32) -> anyhow::Result<T> {
+    let group = Pid::from_raw(group.cast_signed()).context("the command has no process group")?;
+    let mut changes = signal(SignalKind::child())?;
+    loop {
+        while let Ok(Some(status)) = waitid(WaitId::Pgid(Some(group)), WaitIdOptions::STOPPED | WaitIdOptions::NOHANG) {
+            if [Signal::TTIN, Signal::TTOU].iter().any(|it| status.stopping_signal() == Some(it.as_raw())) {
+                kill_process_group(group, Signal::KILL)?;
+                bail!(
+                    "the command cannot use the terminal while it gets an attachment: pipe `receive --count 1` into \
+                     it, or save the file with --output"
+                );
+            }
+        }
+        changes.recv().await;
+    }
 }
 
 /// Consumes the command, which would otherwise keep its copies of the child's pipes open.

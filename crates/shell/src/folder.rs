@@ -12,7 +12,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use rustix::fs::{CWD, RenameFlags, renameat_with, statvfs};
 use rustix::io::Errno;
@@ -130,11 +130,15 @@ impl Folder {
         Partial::new(lock(&path, false)?.ok_or_else(busy)?, size).map(Some)
     }
 
-    /// Gives a whole attachment a name that no file has, unless it has got one before, and returns its path.
+    /// Gives a whole attachment a name that no file has, unless it has got one before, and returns its path. The
+    /// file gets the time of its message, because downloads end in any order.
     pub(super) fn publish(&self, message: &Message, name: &str) -> io::Result<PathBuf> {
         let folder = self.of_sender(message.from);
         let [download, marker] = ["download", "saved"].map(|extension| self.of_attachment(message, extension));
         fs::create_dir_all(&folder)?;
+        let time = UNIX_EPOCH + Duration::from_millis(message.stored_at().0);
+        // The download may have been moved already, and a file system that keeps no times can still keep the file.
+        drop(File::options().write(true).open(&download).and_then(|file| file.set_modified(time)));
         let numbers = (1..=MAX_NUMBER).chain(rand::random::<[u32; 4]>());
         let mut free = numbers.map(|it| safe_name(name, it)).filter(|it| folder.join(it).symlink_metadata().is_err());
         loop {
@@ -145,8 +149,7 @@ impl Folder {
             let name = free.next().ok_or(ErrorKind::AlreadyExists)?;
             fs::write(&marker, &name).and_then(|()| sync(&marker)).and(sync(&self.directory))?;
             let moved = match renameat_with(CWD, &download, CWD, folder.join(&name), RenameFlags::NOREPLACE) {
-                // Not every file system can refuse to replace, but a link never does.
-                Err(Errno::INVAL | Errno::NOSYS | Errno::NOTSUP) => fs::hard_link(&download, folder.join(&name)),
+                Err(Errno::INVAL | Errno::NOSYS | Errno::NOTSUP) => link_or_rename(&download, &folder.join(&name)),
                 other => other.map_err(io::Error::from),
             };
             if let Some(error) = moved.err().filter(|error| error.kind() != ErrorKind::AlreadyExists) {
@@ -210,6 +213,16 @@ impl Folder {
     }
 }
 
+/// Names a file on a file system whose renames cannot refuse to replace. A link never replaces. Where there are no
+/// links either, as on exFAT, only a look just before the rename protects another file.
+fn link_or_rename(from: &Path, to: &Path) -> io::Result<()> {
+    fs::hard_link(from, to).or_else(|_| match to.symlink_metadata() {
+        Ok(_) => Err(ErrorKind::AlreadyExists.into()),
+        Err(error) if error.kind() == ErrorKind::NotFound => fs::rename(from, to),
+        Err(error) => Err(error),
+    })
+}
+
 fn message_name(id: MessageId) -> String {
     format!("{}-{}", id.sequence, hex::encode(id.stream))
 }
@@ -222,6 +235,17 @@ fn sync(path: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
     use waystation_wire::blob::Kind;
+
+    #[test]
+    fn what_cannot_be_linked_is_renamed_but_replaces_nothing() {
+        // No file system links a directory.
+        let directory = tempfile::tempdir().unwrap();
+        let [from, taken, free] = ["from", "taken", "free"].map(|name| directory.path().join(name));
+        fs::create_dir(&from).and(fs::create_dir(&taken)).unwrap();
+        assert_eq!(link_or_rename(&from, &taken).unwrap_err().kind(), ErrorKind::AlreadyExists);
+        link_or_rename(&from, &free).unwrap();
+        assert!(free.exists() && !from.exists());
+    }
 
     #[test]
     fn incomplete_messages_are_bounded_for_each_sender_and_for_all() {

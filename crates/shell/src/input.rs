@@ -1,15 +1,16 @@
 //! The files and streams that `send` reads.
 
 use std::fs::{File, Metadata};
-use std::io::{self, IsTerminal, Read, Seek, stdin};
+use std::io::{self, Cursor, IsTerminal, Read, Seek, stdin};
 use std::ops::Range;
 use std::os::fd::AsFd;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
+use rustix::io::ioctl_fionread;
 
 use super::status::note;
 use waystation_client::outbox::Source;
@@ -38,7 +39,20 @@ pub(super) enum Opened {
 /// The contents of an attachment.
 pub(super) enum Attached {
     File(Arc<Regular>),
+    /// A file that is too small for its upload to be worth continuing.
+    Small(Cursor<Vec<u8>>),
     Stream(Box<dyn Read + Send>),
+}
+
+impl Attached {
+    /// Returns a copy for another upload, unless the contents can be read only once.
+    pub(super) fn try_clone(&self) -> Option<Self> {
+        match self {
+            Self::File(file) => Some(Self::File(file.clone())),
+            Self::Small(bytes) => Some(Self::Small(bytes.clone())),
+            Self::Stream(_) => None,
+        }
+    }
 }
 
 impl Input {
@@ -57,6 +71,16 @@ impl Input {
         let opened = self.opened.take().map_or_else(|| Ok(prepare(open(path)?, self.is_attachment)?), anyhow::Ok);
         opened.with_context(|| cannot_send(path))
     }
+}
+
+/// Whether bytes wait on standard input that none of the inputs stands for. This neither blocks nor takes them, because
+/// they may be meant for a later command. They certainly are if a loop has begun to read them from a file.
+pub(super) fn is_stdin_ignored(inputs: &[Input]) -> io::Result<bool> {
+    let mut file = File::from(stdin().as_fd().try_clone_to_owned()?);
+    let own = file.metadata()?;
+    let is_same = |path: &PathBuf| path.metadata().is_ok_and(|it| (it.dev(), it.ino()) == (own.dev(), own.ino()));
+    let is_sent = inputs.iter().any(|input| input.path.as_ref().is_none_or(is_same));
+    Ok(!is_sent && !file.is_terminal() && file.stream_position().unwrap_or(0) == 0 && ioctl_fionread(&file)? > 0)
 }
 
 fn cannot_send(path: Option<&Path>) -> String {
@@ -84,7 +108,12 @@ fn prepare(mut file: File, is_attachment: bool) -> io::Result<Opened> {
         });
     }
     if is_attachment {
-        return Ok(Opened::Attachment(Attached::Stream(Box::new(file))));
+        let mut start = Vec::new();
+        if metadata.is_file() && (&file).take(SMALL_FILE_BYTES + 1).read_to_end(&mut start)? as u64 <= SMALL_FILE_BYTES
+        {
+            return Ok(Opened::Attachment(Attached::Small(Cursor::new(start))));
+        }
+        return Ok(Opened::Attachment(Attached::Stream(Box::new(Cursor::new(start).chain(file)))));
     }
     // Each chunk of a message carries the size of the whole, so the stream has to end first.
     let mut copy = unnamed_file()?;
@@ -102,6 +131,11 @@ pub(super) struct Regular {
 }
 
 impl Regular {
+    /// Whether the file is longer than it was. Nothing tells whether its first part has changed too.
+    pub(super) fn has_grown(&self) -> bool {
+        self.file.metadata().is_ok_and(|now| now.len() > self.metadata.len())
+    }
+
     /// Fails if the file has been rewritten, which would mix two versions. It may grow, as a log does.
     pub(super) fn read_at(&self, offset: u64, most: u64) -> io::Result<Vec<u8>> {
         let mut data = vec![0; most.min(self.metadata.len().saturating_sub(offset)) as usize];

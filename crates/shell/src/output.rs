@@ -13,7 +13,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use indicatif::DecimalBytes;
 use jiff::Timestamp;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::folder::Folder;
 use super::names::{is_layout, safe_name};
@@ -23,6 +23,9 @@ use waystation_client::assembly::Message;
 use waystation_crypto::identity::ClientId;
 use waystation_domain::clock::Millis;
 use waystation_wire::attachment::Pointer;
+
+/// Why an attachment is gone.
+pub(super) const GONE: &str = "it was withdrawn, or has expired";
 
 /// The result of writing a message.
 pub(super) enum Written {
@@ -62,7 +65,7 @@ impl Output {
             let context = || format!("cannot save it in {}", folder.directory.display());
             self.print_path(message, size, &self.save(folder, message).with_context(context)?)?;
         } else if self.is_json {
-            self.stdout.write(json_line(message, size, None).as_bytes())?;
+            self.stdout.write(json_line(&as_json(message, size, None)).as_bytes())?;
         } else if self.takes_bytes() {
             note(&format!("From {from}: {}", DecimalBytes(size)));
             self.stdout.write(data)?;
@@ -79,10 +82,23 @@ impl Output {
         Ok(Written::Done)
     }
 
+    /// Writes what is left of an attachment that is gone: its line of JSON, or its caption.
+    pub(super) fn write_gone(&self, message: &Message) -> anyhow::Result<()> {
+        let Some(pointer) = &message.pointer else { return Ok(()) };
+        if self.is_json {
+            let mut object = as_json(message, pointer.size, None);
+            (object["status"], object["error"]) = ("gone".into(), GONE.into());
+            self.stdout.write(json_line(&object).as_bytes())?;
+        } else if let Some(folder) = self.folder.as_ref().filter(|_| !pointer.caption.is_empty()) {
+            folder.save(message.from, message.id, &pointer.caption)?;
+        }
+        Ok(())
+    }
+
     /// Says that a message has been saved.
     pub(super) fn print_path(&self, message: &Message, size: u64, path: &Path) -> anyhow::Result<()> {
         match self.is_json {
-            true => self.stdout.write(json_line(message, size, Some(path)).as_bytes()),
+            true => self.stdout.write(json_line(&as_json(message, size, Some(path))).as_bytes()),
             false => self.stdout.write(&[path.as_os_str().as_encoded_bytes(), b"\n"].concat()),
         }
     }
@@ -117,9 +133,9 @@ pub(super) fn as_text(data: &[u8]) -> Option<&str> {
     str::from_utf8(data).ok().filter(|text| !text.contains('\0'))
 }
 
-/// Returns the line of `--json`, which has the path of the saved file, or else the text, or else the bytes in Base64.
+/// Returns the object of `--json`, which has the path of the saved file, or else the text, or else the bytes in Base64.
 /// An attachment has its name and type in place of its contents.
-fn json_line(message: &Message, size: u64, path: Option<&Path>) -> String {
+fn as_json(message: &Message, size: u64, path: Option<&Path>) -> Value {
     let (Message { from, id, data, pointer, .. }, time) = (message, rfc3339(message.stored_at()));
     let mut object = json!({ "id": id.to_string(), "from": from.to_string(), "size": size, "time": time });
     if let Some(pointer) = pointer {
@@ -137,6 +153,10 @@ fn json_line(message: &Message, size: u64, path: Option<&Path>) -> String {
         (None, Some(text)) => object["text"] = text.into(),
         (None, None) => object["base64"] = STANDARD.encode(data).into(),
     }
+    object
+}
+
+fn json_line(object: &Value) -> String {
     // serde_json escapes only the control characters below U+0020. The others can occur only inside strings.
     let mut line = String::new();
     push_escaped(&mut line, &object.to_string());

@@ -7,7 +7,7 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
 use indicatif::DecimalBytes;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
@@ -50,8 +50,8 @@ struct Receiver {
     downloads: Downloads,
     /// The attachments whose acknowledgment the relay has not confirmed.
     unconfirmed: Vec<Message>,
-    /// The time of the next search for abandoned files, if the last backlog was complete.
-    sweep_at: Option<Instant>,
+    /// The time of the next search for abandoned files.
+    sweep_at: Instant,
     refusing: Refusing,
     status: Arc<Status>,
     stop: CancellationToken,
@@ -65,6 +65,8 @@ struct Receiver {
     has_warned_of_unreadable: bool,
     /// The latest reason why a message was left at the relay that a later run may get.
     left_behind: Option<String>,
+    /// Whether an attachment was gone, so that no run will ever write it.
+    has_missed_file: bool,
 }
 
 /// Runs the command.
@@ -108,7 +110,7 @@ pub fn receive(arguments: ReceiveArgs, environment: &Environment) -> Result<(), 
             output,
             downloads: Downloads::new(&dialer),
             unconfirmed: Vec::new(),
-            sweep_at: None,
+            sweep_at: Instant::now(),
             exec: exec.map(|command| Exec::new(command, dialer, reply, follow)),
             refusing: Refusing::new(refuse),
             status,
@@ -119,14 +121,21 @@ pub fn receive(arguments: ReceiveArgs, environment: &Environment) -> Result<(), 
             discard,
             has_warned_of_unreadable: false,
             left_behind: None,
+            has_missed_file: false,
         };
         let result = receiver.run().await;
         receiver.close_downloads().await;
         receiver.status.clear();
+        if result.is_ok() {
+            receiver.refusing.shortfalls().for_each(|text| receiver.status.warn(&text));
+        }
         let left_behind = receiver.left_behind.take().filter(|_| !follow);
         // The messages that were written before a failure must not come again either.
         let closed = await_confirmation(receiver.inbox.close(), &receiver.stop).await;
-        result.and(closed.and_then(|()| receiver.output.forget(&receiver.unconfirmed))).map(|()| left_behind)
+        result.and(closed.and_then(|()| receiver.output.forget(&receiver.unconfirmed)))?;
+        let rest = left_behind.as_ref().map(|reason| format!(", and {reason}")).unwrap_or_default();
+        ensure!(follow || !receiver.has_missed_file, "the output lacks an attachment that is gone{rest}");
+        Ok(left_behind)
     })?;
     left_behind.map_or(Ok(()), |reason| Err(Failure::Partial(reason)))
 }
@@ -154,7 +163,7 @@ impl Receiver {
                     self.left_behind = Some("the command was interrupted, so messages may still be waiting".to_owned());
                     return self.finish_running().await;
                 }
-                step = next_step(exec) => self.take_step(step),
+                step = next_step(exec) => self.take_step(step).await?,
                 report = self.downloads.next() => self.take_report(report).await?,
                 event = self.inbox.next() => self.handle(event.context("cannot receive")?).await?,
             }
@@ -186,7 +195,7 @@ impl Receiver {
         let finish = async {
             while self.exec.as_ref().is_some_and(Exec::is_busy) || self.downloads.has_work() {
                 tokio::select! {
-                    step = next_step(self.exec.as_mut().filter(|exec| exec.is_busy())) => self.take_step(step),
+                    step = next_step(self.exec.as_mut().filter(|exec| exec.is_busy())) => self.take_step(step).await?,
                     report = self.downloads.next() => self.take_report(report).await?,
                     event = self.inbox.next() => self.handle(event.context("cannot receive")?).await?,
                 }
@@ -199,14 +208,13 @@ impl Receiver {
     async fn handle(&mut self, event: Event) -> anyhow::Result<()> {
         match event {
             Event::Answer((Request::Refuse(blob, from), result)) => {
-                self.refusing.answered(&mut self.inbox, blob, from, result.is_err());
-                if let Err(cause) = result {
-                    self.leave_behind(format!("a sender cannot be refused, so only its messages are deleted: {cause}"));
+                if let Some(failure) = self.refusing.answered(&mut self.inbox, blob, from, result.err()) {
+                    self.leave_behind(failure);
                 }
             }
             Event::Answer((_, result)) => {
                 let step = self.exec.as_mut().and_then(|exec| exec.replied(result.map(drop)));
-                self.take_step(step);
+                self.take_step(step).await?;
             }
             Event::Confirmed => {
                 self.output.forget(&std::mem::take(&mut self.unconfirmed))?;
@@ -248,21 +256,21 @@ impl Receiver {
                 if let Some(reason) = &gap {
                     self.leave_behind(format!("more messages may be waiting: {}", explain(reason)));
                 }
-                self.sweep_at = gap.is_none().then(Instant::now);
+                self.sweep_at = Instant::now();
                 self.sweep_if_due().context("cannot delete abandoned files")?;
                 self.is_ending = !self.follows;
                 if self.is_ending {
-                    self.settle_incomplete(gap.is_none()).context("cannot deal with the incomplete files")?;
+                    self.settle_incomplete().context("cannot deal with the incomplete files")?;
                 }
             }
         }
         Ok(())
     }
 
-    fn take_step(&mut self, step: Option<Step>) {
+    async fn take_step(&mut self, step: Option<Step>) -> anyhow::Result<()> {
         match step {
             Some(Step::Handled(message)) => self.acknowledge(message),
-            Some(Step::Gone(message)) => self.give_up(message),
+            Some(Step::Unfetched(message, error)) => self.pass_over(message, &error).await?,
             Some(Step::Reply(reply)) => self.inbox.ask(reply),
             Some(Step::Failed(failure)) => {
                 self.status.warn(&failure);
@@ -270,6 +278,7 @@ impl Receiver {
             }
             None => {}
         }
+        Ok(())
     }
 
     /// Counts a message as handled. An attachment is released first, because only its pointer reminds a later run.

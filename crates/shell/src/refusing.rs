@@ -9,6 +9,7 @@ use super::args::Refuse;
 use super::output::rfc3339;
 use super::process::print_line;
 use waystation_client::inbox::{Event, Inbox};
+use waystation_client::reasons::explain;
 use waystation_client::requests::Request;
 use waystation_crypto::identity::ClientId;
 use waystation_domain::clock::Millis;
@@ -16,7 +17,8 @@ use waystation_domain::mailbox::BlobId;
 use waystation_wire::vauchi::extensions::RefusedSender;
 
 /// Most refusals that wait for the relay's answer. They count against the rate limit, which a flood of new keys would
-/// otherwise use up. A sender who is passed over is refused at its next blob.
+/// otherwise use up. A sender who is passed over is refused at its next blob. One whose id is given never is passed
+/// over.
 const MAX_PENDING: usize = 16;
 
 /// The refusals of one run of `receive --refuse`.
@@ -24,35 +26,79 @@ pub(super) struct Refusing {
     wanted: Vec<Refuse>,
     /// The senders whose refusal is unanswered. `None` stands for the sender of an unreadable blob.
     pending: HashSet<Option<ClientId>>,
+    /// The wishes that have neither led to a refusal nor been reported as failed.
+    unmatched: Vec<Refuse>,
+    has_passed_over: bool,
     has_failed: bool,
+}
+
+impl Refuse {
+    fn names(self, from: Option<ClientId>) -> bool {
+        match self {
+            Self::Sender(sender) => from == Some(sender),
+            Self::Others => from.is_some(),
+            Self::Unreadable => from.is_none(),
+        }
+    }
 }
 
 impl Refusing {
     pub(super) fn new(wanted: Vec<Refuse>) -> Self {
-        Self { wanted, pending: HashSet::new(), has_failed: false }
+        Self { unmatched: wanted.clone(), wanted, pending: HashSet::new(), has_passed_over: false, has_failed: false }
     }
 
     /// Deletes a blob that is not taken, and has the relay refuse its sender, if the user has asked for that. `from` is
     /// `None` if the blob is unreadable. Returns whether the blob is dealt with.
     pub(super) fn deal_with(&mut self, inbox: &mut Inbox, blob: BlobId, from: Option<ClientId>) -> bool {
-        let is_named = self.wanted.iter().any(|refuse| match refuse {
-            Refuse::Sender(sender) => from == Some(*sender),
-            Refuse::Others => from.is_some(),
-            Refuse::Unreadable => from.is_none(),
-        });
-        if is_named && !self.has_failed && self.pending.len() < MAX_PENDING && self.pending.insert(from) {
+        let is_named = self.wanted.iter().any(|refuse| refuse.names(from));
+        let has_room =
+            self.pending.len() < MAX_PENDING || from.is_some_and(|id| self.wanted.contains(&Refuse::Sender(id)));
+        if is_named && !self.has_failed && has_room && self.pending.insert(from) {
             inbox.ask(Request::Refuse(blob, from));
         } else if is_named {
+            self.has_passed_over |= !self.pending.contains(&from);
             inbox.delete(blob);
         }
         is_named
     }
 
-    /// Deletes the blob of an answered refusal. After a failure, such as a full list, no further sender is refused.
-    pub(super) fn answered(&mut self, inbox: &mut Inbox, blob: BlobId, from: Option<ClientId>, has_failed: bool) {
+    /// Deletes the blob of an answered refusal, and describes a failure. After one such as a full list, no further
+    /// sender is refused.
+    pub(super) fn answered(
+        &mut self,
+        inbox: &mut Inbox,
+        blob: BlobId,
+        from: Option<ClientId>,
+        failure: Option<String>,
+    ) -> Option<String> {
         self.pending.remove(&from);
-        self.has_failed |= has_failed;
+        // The blob may have gone with those of a sender who was refused a moment ago.
+        if failure == Some(explain("not_found")) {
+            inbox.delete(blob);
+            return None;
+        }
+        self.unmatched.retain(|refuse| !refuse.names(from));
+        // Without the blob, a later run could not refuse its sender.
+        if failure == Some(explain("unavailable")) {
+            return failure.map(|cause| format!("a sender cannot be refused yet: {cause}"));
+        }
+        self.has_failed |= failure.is_some();
         inbox.delete(blob);
+        failure.map(|cause| format!("a sender cannot be refused, so only its messages are deleted: {cause}"))
+    }
+
+    /// Describes the refusals that the user has asked for and not got.
+    pub(super) fn shortfalls(&self) -> impl Iterator<Item = String> {
+        let unmatched = self.unmatched.iter().map(|refuse| {
+            let whom = match refuse {
+                Refuse::Sender(id) => id.to_string(),
+                Refuse::Others => "others".to_owned(),
+                Refuse::Unreadable => "unreadable".to_owned(),
+            };
+            format!("--refuse {whom} has refused nobody, because that takes a message that is still waiting")
+        });
+        let passed_over = "some senders were not refused, and only their messages were deleted".to_owned();
+        unmatched.filter(|_| !self.has_failed).chain(self.has_passed_over.then_some(passed_over))
     }
 
     pub(super) fn is_settled(&self) -> bool {
@@ -128,13 +174,14 @@ pub(crate) mod tests {
         }
         for from in &senders[..MAX_PENDING] {
             assert!(!refusing.is_settled());
-            refusing.answered(&mut inbox, blob, *from, false);
+            refusing.answered(&mut inbox, blob, *from, None);
         }
         assert!(refusing.is_settled());
+        assert!(refusing.shortfalls().all(|text| text.contains("not refused")) && refusing.shortfalls().count() == 1);
 
         assert!(refusing.deal_with(&mut inbox, blob, senders[MAX_PENDING]));
         assert!(!refusing.is_settled());
-        refusing.answered(&mut inbox, blob, senders[MAX_PENDING], true);
+        refusing.answered(&mut inbox, blob, senders[MAX_PENDING], Some(explain("too_many_refused")));
         assert!(refusing.deal_with(&mut inbox, blob, senders[MAX_PENDING + 1]));
         assert!(refusing.is_settled(), "a sender was refused although the list is full");
     }

@@ -11,13 +11,15 @@ use indicatif::DecimalBytes;
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::attach::{Attacher, Sent};
-use super::input::{Input, Opened};
+use super::attach::{Attacher, MAX_RESTARTS, Sent};
+use super::input::{Attached, Input, Opened, is_stdin_ignored};
 use super::status::{Status, note, print};
 use super::{SendArgs, cancelled_by_signal, checkpoint, key};
 use crate::Environment;
 use crate::process::{Failure, block_on};
+use waystation_client::Observer;
 use waystation_client::dialer::Dialer;
+use waystation_client::error::TransferError;
 use waystation_client::outbox::{Outbox, Outcome};
 use waystation_client::transfers::Transfers;
 use waystation_domain::digest;
@@ -41,7 +43,8 @@ pub fn send(arguments: SendArgs, environment: &Environment) -> Result<(), Failur
     let (relay, status) = (relay.relay(environment, false)?, Arc::new(Status::default()));
     let folders = checkpoint::folders(environment, &key.key);
     if !withdraw.is_empty() {
-        return Ok(block_on(withdraw_all(&Dialer::new(relay, key::read(&key.key)?, status), withdraw, &folders))?);
+        let dialer = Dialer::new(relay, key::read(&key.key)?, status.clone());
+        return Ok(block_on(withdraw_all(&dialer, withdraw, &folders, &status))?);
     }
     if files.is_empty() && attachments.is_empty() {
         files.push("-".into());
@@ -72,37 +75,74 @@ pub fn send(arguments: SendArgs, environment: &Environment) -> Result<(), Failur
     })?)
 }
 
-async fn send_all(inputs: Vec<Input>, mut outbox: Outbox, mut attacher: Attacher, json: bool) -> anyhow::Result<()> {
+async fn send_all(
+    mut inputs: Vec<Input>,
+    mut outbox: Outbox,
+    mut attacher: Attacher,
+    json: bool,
+) -> anyhow::Result<()> {
     let mut failures = Vec::new();
-    for mut input in inputs {
-        let sent = match input.open()? {
+    for input in &mut inputs {
+        let (sent, has_grown) = match input.open()? {
             Opened::Message(file) => {
                 let outcomes = outbox.send(&file, attacher.lifetime, &attacher.stop).await;
-                Sent { outcomes, size: file.metadata.len(), attachment: None }
+                (Sent { outcomes, size: file.metadata.len(), attachment: None }, file.has_grown())
             }
-            Opened::Attachment(contents) => attacher.send(&mut outbox, contents, input.path.as_deref()).await?,
+            Opened::Attachment(contents) => {
+                let copy = contents.try_clone();
+                let sent = attacher.send(&mut outbox, contents, input.path.as_deref(), MAX_RESTARTS).await?;
+                (sent, matches!(copy, Some(Attached::File(file)) if file.has_grown()))
+            }
         };
         attacher.status.clear();
         if json {
             sent.outcomes.iter().for_each(|outcome| print_json(outcome, &sent, input.path.as_deref()));
         }
-        let name = input.path.map_or("the message".to_owned(), |path| path.display().to_string());
+        let name = input.path.as_ref().map_or("the message".to_owned(), |path| path.display().to_string());
+        if has_grown && sent.outcomes.iter().any(|outcome| outcome.failure.is_none()) {
+            attacher.status.warn(&format!(
+                "{name} has grown while it was being sent, so the copy has only its first {} bytes. If the file was \
+                 also changed in place, as a database is, the copy is damaged",
+                sent.size
+            ));
+        }
         if sent.outcomes.iter().all(|outcome| outcome.failure.is_none()) {
             let id = sent.attachment.map(|id| format!(" as the attachment {id}")).unwrap_or_default();
             note(&format!("The relay has stored {name} ({}){id}.", DecimalBytes(sent.size)));
         }
         failures.extend(describe_failures(&name, &sent.outcomes));
     }
+    // This comes last, so that the writer of a pipe has had some time.
+    if is_stdin_ignored(&inputs).unwrap_or(false) {
+        attacher.status.warn("standard input was not sent: add --file - to send it as a message too");
+    }
     tokio::join!(outbox.close(), attacher.close());
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
     Ok(())
 }
 
-async fn withdraw_all(dialer: &Dialer, ids: Vec<AttachmentId>, folders: &[PathBuf]) -> anyhow::Result<()> {
+async fn withdraw_all(
+    dialer: &Dialer,
+    ids: Vec<AttachmentId>,
+    folders: &[PathBuf],
+    status: &Status,
+) -> anyhow::Result<()> {
     let mut transfers = Transfers::new(dialer);
     for id in ids {
         checkpoint::forget(folders, id).context("cannot delete the checkpoint of the upload")?;
-        transfers.withdraw(id).await.with_context(|| format!("cannot withdraw {id}"))?;
+        // The relay confirms any withdrawal, because it also applies it to the stores that are down.
+        let found = match transfers.find(id).await {
+            Err(error @ TransferError::GaveUp(_)) => Err(error),
+            found => transfers.withdraw(id).await.map(|()| found),
+        };
+        match found.with_context(|| format!("cannot withdraw {id}"))? {
+            Ok(()) => {}
+            Err(error) if error.is_gone() => status.warn(&format!(
+                "nothing was withdrawn, because this key has no attachment {id}: either another key has sent it, or \
+                 it has been fetched, has been withdrawn or has expired"
+            )),
+            Err(error) => status.warn(&format!("{id} is withdrawn if this key has sent it, which is unknown: {error}")),
+        }
     }
     transfers.close().await;
     Ok(())

@@ -1,6 +1,7 @@
 //! Attachments: their names, the outputs that take them, and the ways in which they leave the relay.
 
 use std::fs;
+use std::time::SystemTime;
 
 use super::output::on_terminal;
 use super::{Shell, json_lines};
@@ -42,6 +43,27 @@ async fn a_name_neither_leaves_the_folder_nor_replaces_a_file() {
 }
 
 #[tokio::test]
+async fn a_saved_file_has_the_time_of_its_message() {
+    let (_node, shell) = Shell::at_new_node(&[]).await;
+    shell.succeeds(&format!("echo file | {SEND} --attach - $BOB")).await;
+    let sent = SystemTime::now();
+    let path = shell.succeeds(&format!("{RECEIVE} --output inbox")).await;
+    assert!(fs::metadata(shell.path(path.trim())).unwrap().modified().unwrap() <= sent);
+}
+
+#[tokio::test]
+async fn a_command_that_asks_at_the_terminal_fails_instead_of_hanging() {
+    let (_node, shell) = Shell::at_new_node(&[]).await;
+    shell.random_file("photo", 300_000);
+    shell.succeeds(&format!("{SEND} --attach photo $BOB")).await;
+    for command in ["read password </dev/tty", "cat >/dev/null; stty -echo </dev/tty; true"] {
+        let ended = shell.run(&on_terminal(&format!("{RECEIVE} --exec \"{command}\""))).await;
+        let shown = String::from_utf8(ended.stdout).unwrap();
+        assert!(ended.code == Some(75) && shown.contains("cannot use the terminal"), "{shown}");
+    }
+}
+
+#[tokio::test]
 async fn an_attachment_that_is_only_shown_stays_at_the_relay() {
     let (_node, shell) = Shell::at_new_node(&[]).await;
     shell.succeeds(&format!(r"echo file | {SEND} --attach - --name $'a\e[2J.txt' $BOB")).await;
@@ -71,9 +93,13 @@ async fn a_withdrawn_file_is_reported_and_blocks_nothing() {
         let sent = json_lines(shell.succeeds(&format!("echo file | {SEND} --json --attach - $BOB")).await.as_bytes());
         shell.succeeds(&format!("{SEND} --withdraw {}", sent[0]["attachment"])).await;
         shell.send_to_bob("text").await;
-        let received = shell.fails(&format!("{RECEIVE} {output}"), 0, "is gone").await;
+        let received = shell.fails(&format!("{RECEIVE} {output}"), 1, "is gone").await;
         assert_eq!((&received.stdout[..], node.count_blobs()), (&b"text\n"[..], 0));
     }
+    let sent = json_lines(shell.succeeds(&format!("{SEND} --json --attach - --name a $BOB")).await.as_bytes());
+    shell.succeeds(&format!("{SEND} --withdraw {}", sent[0]["attachment"])).await;
+    let lines = json_lines(&shell.fails(&format!("{RECEIVE} --output inbox --json"), 1, "is gone").await.stdout);
+    assert!(lines[0]["name"] == "a" && lines[0]["status"] == "gone" && lines[0]["file"].is_null(), "{lines:?}");
     assert_eq!(shell.succeeds("find inbox -name '.*'").await, "");
 }
 

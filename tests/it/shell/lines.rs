@@ -67,6 +67,19 @@ async fn a_slow_line_is_not_taken_for_a_frozen_node() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
+async fn an_attachment_crosses_a_line_of_64_kbit_in_both_directions() {
+    let (node, proxy, shell, _) = behind_proxy().await;
+    let (attach, photo) = ("waystation send --key alice.key --attach photo $BOB", shell.random_file("photo", 200_000));
+    shell.succeeds(&format!("{attach} --url ws://{}", node.public)).await;
+    // The one chunk is one frame, which takes 25 seconds.
+    proxy.throttle(8_000);
+    let (sent, received) = tokio::join!(shell.run(attach), shell.run("waystation receive --key bob.key --count 1"));
+    assert_eq!((sent.code, received.code, sent.stderr + &received.stderr), (Some(0), Some(0), String::new()));
+    assert!(received.stdout == photo);
+}
+
+#[tokio::test]
 async fn an_interrupted_file_is_withdrawn() {
     let (node, proxy, shell, _) = behind_proxy().await;
     let sent = interrupted(start_stalled_upload(&node, &proxy, &shell).await).await;

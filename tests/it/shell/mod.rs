@@ -7,10 +7,12 @@ mod bots; // a command for each message, and replies
 mod keys; // the key file
 mod limits; // full mailboxes, rates and sizes
 mod lines; // slow, broken and frozen connections
+mod losses; // attachments whose chunks are on a node that has died
 mod messages; // text, files, recipients and lifetimes
 mod output; // pipes, full disks and terminals
 mod peers; // libp2p peers
 mod resuming; // attachments through kills and outages
+mod shortfalls; // what a command was asked for and has not done
 mod strangers; // unwanted senders
 
 use std::net::SocketAddr;

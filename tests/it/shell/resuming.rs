@@ -76,6 +76,32 @@ async fn a_download_lets_messages_pass_and_is_saved_once_despite_failures() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
+async fn a_download_whose_connections_keep_breaking_lets_later_messages_pass() {
+    let (node, proxy, shell, _) = behind_proxy().await;
+    shell.succeeds(SEND).await;
+    shell.send_to_bob("text").await;
+    proxy.stall_after(100_000);
+    // The follower never gives up on the relay. It leaves each connection that stalls, and the test cuts them sooner.
+    let mut follower = shell.start("exec waystation receive --key bob.key --follow --count 1");
+    let served = &node.node().metrics.mailbox.attachment_bytes;
+    let cut_each_fetch = async {
+        loop {
+            let before = served.get();
+            until("a chunk is fetched", || served.get() > before).await;
+            proxy.cut();
+        }
+    };
+    tokio::select! {
+        _ = follower.wait() => {}
+        () = cut_each_fetch => {}
+    }
+    let received = ended(follower).await;
+    assert!(received.stdout == b"text\n" && received.stderr.contains("keeps breaking"), "{}", received.stderr);
+    assert_eq!(node.count_blobs(), 12 + 2);
+}
+
+#[tokio::test]
 async fn a_command_never_sees_the_end_of_a_truncated_stream() {
     let (_node, proxy, shell, _) = behind_proxy().await;
     shell.succeeds(SEND).await;

@@ -11,7 +11,7 @@ use crate::args::Discard;
 use crate::downloads::{Report, Stage, is_gone};
 use crate::exec::STREAM_PATIENCE;
 use crate::folder::Kept;
-use crate::output::describe;
+use crate::output::{GONE, describe};
 use crate::partial::remove;
 use crate::status::note;
 use waystation_client::Observer;
@@ -48,18 +48,22 @@ impl Receiver {
     }
 
     /// Streams an attachment to standard output. A failure after its first bytes ends the command, because the reader
-    /// could not tell where the next message begins.
+    /// could not tell where the next message begins. The last chunk is therefore fetched first: if an upload has
+    /// changed nodes, either of them may be down.
     async fn pipe(&mut self, message: Message) -> anyhow::Result<()> {
         let Some(pointer) = &message.pointer else { return Ok(()) };
         let (mut transfers, mut has_begun, what) = (Transfers::new(self.inbox.dialer()), false, describe(&message));
         note(&format!("Fetching {what}"));
         let copy = async {
-            let mut download = transfers.download(message.from, pointer, 0);
+            let last = pointer.chunks() - 1;
+            let end = transfers.download(message.from, pointer, last..last + 1).next(Duration::ZERO).await?;
+            let mut download = transfers.download(message.from, pointer, 0..last);
             while let Some(data) = download.next(if has_begun { STREAM_PATIENCE } else { Duration::ZERO }).await? {
                 has_begun = true;
                 self.blocking(move |output| output.stdout.write_part(&data)).await?;
             }
-            self.blocking(|output| output.stdout.write(&[])).await
+            has_begun = true;
+            self.blocking(|output| output.stdout.write(&end.unwrap_or_default())).await
         };
         let copied = tokio::select! {
             copied = copy => copied,
@@ -68,37 +72,63 @@ impl Receiver {
         transfers.close().await;
         match copied {
             Ok(()) => self.acknowledge(message),
-            Err(error) if has_begun => return Err(error.context(format!("only a part of {what} was written"))),
-            Err(error) if is_gone(&error) => self.give_up(message),
-            Err(error) => {
-                self.leave_behind(format!("{what} stays at the relay: {error:#}"));
-                let is_retried = self.follows && error.downcast_ref().is_some_and(TransferError::is_outage);
-                self.downloads.add(message, if is_retried { Stage::Postponed } else { Stage::Left });
+            Err(error) if has_begun => {
+                if is_gone(&error) {
+                    // Otherwise its first part would end every later run as well.
+                    self.give_up(message).await?;
+                    Box::pin(self.finish_running()).await?;
+                }
+                return Err(error.context(format!("only a part of {what} was written")));
             }
+            Err(error) => self.pass_over(message, &error).await?,
         }
         Ok(())
+    }
+
+    /// Goes on without an attachment that could not be streamed. It stays at the relay unless it is gone.
+    pub(super) async fn pass_over(&mut self, message: Message, error: &anyhow::Error) -> anyhow::Result<()> {
+        if is_gone(error) {
+            return self.give_up(message).await;
+        }
+        self.leave_file(format!("{} stays at the relay: {error:#}", describe(&message)));
+        let is_retried = self.follows && error.downcast_ref().is_some_and(TransferError::is_outage);
+        self.downloads.add(message, if is_retried { Stage::Postponed } else { Stage::Left });
+        Ok(())
+    }
+
+    /// Reports a download that has failed. The command's last line has room for only one reason, so each warns now.
+    fn leave_file(&mut self, reason: String) {
+        if self.follows {
+            return self.leave_behind(reason);
+        }
+        self.status.warn(&reason);
+        self.leave_behind("some attachments were not fetched, and are still waiting".to_owned());
     }
 
     pub(super) async fn take_report(&mut self, report: Option<Report>) -> anyhow::Result<()> {
         match report {
             Some(Report::Fetched(message, _locked)) => self.write(message).await?,
-            Some(Report::Due(message)) => self.pipe(message).await?,
+            Some(Report::Due(message)) => self.take_attachment(message).await?,
             Some(Report::Released(message)) => {
                 self.unconfirmed.push(message.clone());
                 self.inbox.acknowledge(message);
             }
-            Some(Report::Gone(message)) => self.give_up(message),
+            Some(Report::Gone(message)) => self.give_up(message).await?,
             Some(Report::Delayed(reason)) => self.status.warn(&reason),
-            Some(Report::Failed(reason)) => self.leave_behind(reason),
+            Some(Report::Failed(reason)) => self.leave_file(reason),
             None => {}
         }
         Ok(())
     }
 
     /// Reports an attachment that is gone. It is still released, in case the relay has some of its chunks left.
-    pub(super) fn give_up(&mut self, message: Message) {
-        self.status.warn(&format!("{} is gone: it was withdrawn, or has expired", describe(&message)));
+    async fn give_up(&mut self, message: Message) -> anyhow::Result<()> {
+        self.status.warn(&format!("{} is gone: {GONE}", describe(&message)));
+        let copy = message.clone();
+        self.blocking(move |output| output.write_gone(&copy)).await.context(UNWRITTEN)?;
+        self.has_missed_file = true;
         self.downloads.add(message, Stage::Release);
+        Ok(())
     }
 
     /// Deals with the attachments that could not be released. A folder remembers what it has saved, so the next run can
@@ -135,9 +165,9 @@ impl Receiver {
 
     /// Deletes abandoned files. That is due only after a complete backlog, or their rest might still be at the relay.
     pub(super) fn sweep_if_due(&mut self) -> anyhow::Result<()> {
-        let is_due = self.sweep_at.is_some_and(|at| at <= Instant::now());
+        let is_due = self.inbox.is_caught_up() && self.sweep_at <= Instant::now();
         let Some(folder) = self.output.folder.as_ref().filter(|_| is_due) else { return Ok(()) };
-        self.sweep_at = Some(Instant::now() + SWEEP_INTERVAL);
+        self.sweep_at = Instant::now() + SWEEP_INTERVAL;
         for (from, path) in folder.abandoned()?.into_iter().filter(|(from, _)| self.inbox.wants(*from)) {
             if path.extension().is_some_and(|extension| extension == "part") {
                 self.status.warn(&format!("an incomplete file from {from} is deleted, because its rest has not come"));
@@ -151,14 +181,14 @@ impl Receiver {
     }
 
     /// Deletes or reports the files that are incomplete at the end of the backlog.
-    pub(super) fn settle_incomplete(&mut self, is_backlog_complete: bool) -> anyhow::Result<()> {
+    pub(super) fn settle_incomplete(&mut self) -> anyhow::Result<()> {
         let mut on_disk =
             self.output.folder.as_ref().map(|folder| folder.incomplete()).transpose()?.unwrap_or_default();
         on_disk.retain(|(file, _)| self.inbox.wants(file.from));
         let all = Vec::from_iter(self.inbox.incomplete().chain(on_disk.iter().map(|(file, _)| *file)));
         let Some(&Incomplete { from, received, total }) = all.first() else { return Ok(()) };
         // After a gap in the backlog, the missing chunks may be on a node that is down.
-        if self.discard.contains(&Discard::Incomplete) && is_backlog_complete {
+        if self.discard.contains(&Discard::Incomplete) && self.inbox.is_caught_up() {
             self.inbox.delete_incomplete();
             return Ok(on_disk.iter().try_for_each(|(_, path)| remove(path))?);
         }
