@@ -1,38 +1,63 @@
-// Three members talk, and one is removed. In an application, each of them runs on a device of its own.
+// Three devices and the application's server, which would each run on a machine of its own.
 
+import { once } from 'node:events'
+import { mkdtempSync, rmSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
 import { setTimeout as pause } from 'node:timers/promises'
 import { Identity } from 'waystation-client'
-import { join } from './member.js'
+import { fileStore } from 'waystation-client/node'
+import { openMember } from './member.js'
+import { groupServer } from './server.js'
 
 const relays = process.argv.slice(2)
 if (relays.length === 0) throw new Error('usage: demo.js RELAY…')
+const folder = mkdtempSync(join(tmpdir(), 'mls-'))
+process.on('exit', () => rmSync(folder, { recursive: true }))
 const names = ['Alice', 'Bob', 'Carol']
 const identities = names.map(() => Identity.generate())
 const ids = identities.map(({ id }) => id)
 
-let lines = 0
-const members = await Promise.all(identities.map((identity, at) => {
-  return join({ urls: relays[at % relays.length], identity, token: process.env.TOKEN }, ids, (from, line) => {
-    console.log(`${names[at]} hears ${names[ids.indexOf(from)]}: ${JSON.stringify(line)}`)
-    lines++
-  })
-}))
-const [alice, bob, carol] = members
+// A REAL LOGIN BELONGS HERE. The demo believes a header, which is why it listens on loopback only.
+const server = groupServer(join(folder, 'log.json'), ({ headers }) => ids.find((id) => id === headers.device))
+await once(server.listen(0, '127.0.0.1'), 'listening')
+const url = `http://127.0.0.1:${/** @type {import('node:net').AddressInfo} */ (server.address()).port}`
 
-/** @param {() => boolean} condition */
-async function until (condition) {
-  while (!condition()) await pause(20)
+let heard = 0
+/** @param {number} lines */
+async function untilHeard (lines) {
+  while (heard < lines) await pause(20)
 }
 
-await until(() => members.every(({ group }) => group.epoch() === 2n))
-const greeting = await carol.say('Hello, all')
-await until(() => lines === 2)
-await bob.group.decrypt(ids[2], greeting).catch(() => console.log("Bob's keys no longer open that line"))
+/** @param {number} at */
+async function start (at) {
+  const store = fileStore(join(folder, names[at]))
+  const options = { urls: relays[at % relays.length], identity: identities[at], store, token: process.env.TOKEN }
+  const member = openMember(options, { url, headers: { device: ids[at] } }, ({ from, text }) => {
+    console.log(`${names[at]} hears ${names[ids.indexOf(from)]}: ${JSON.stringify(text)}`)
+    heard++
+  })
+  await member.sync()
+  return member
+}
+
+const [alice, bob] = [await start(0), await start(1)]
+// Carol publishes a key package, and goes offline.
+await (await start(2)).client.close()
+await alice.add(ids[1])
+await bob.add(ids[2])
+await Promise.all([alice.rotate(), bob.rotate()])
+await alice.say('Hello, all')
+await untilHeard(1)
+
+console.log('Carol comes back')
+const carol = await start(2)
+await untilHeard(2)
 
 await alice.remove(ids[2])
-await until(() => bob.group.epoch() === alice.group.epoch())
-const secret = await bob.say('Just us now')
-await until(() => lines === 3)
-await carol.client.close()
-await carol.group.decrypt(ids[1], secret).catch(() => console.log('Carol cannot read a copy of it'))
-await Promise.all([alice.client.close(), bob.client.close()])
+await bob.say('Just us now')
+await untilHeard(3)
+await carol.say('Wait for me').catch((error) => console.log(`Carol cannot write: ${error.message}`))
+
+await Promise.all([alice, bob, carol].map(({ client }) => client.close()))
+server.close()
