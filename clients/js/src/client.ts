@@ -28,11 +28,12 @@ import type {
   AttachmentSource,
   CaughtUp,
   Contents,
-  CopyResult,
+  CopyOutcome,
   Options,
   PendingSend,
   PushRegistration,
   PushSubscriptionData,
+  Recipients,
   RefusedSender,
   SendOptions,
   Sent,
@@ -162,7 +163,7 @@ export class Client {
    * Encrypts and uploads the contents once for all recipients. Resolves with a result for each, in their order, when
    * every copy is stored, has failed, or waits for room in its mailbox.
    */
-  async sendToMany(recipients: Iterable<string>, contents: Contents, options: SendOptions = {}): Promise<CopyResult[]> {
+  async sendToMany(recipients: Recipients, contents: Contents, options: SendOptions = {}): Promise<CopyOutcome[]> {
     this.#checkOpen();
     return this.#outbox.sendToMany(recipients, contents, options);
   }
@@ -172,10 +173,10 @@ export class Client {
    * `sendToMany` does for those messages, and rejects if the upload fails for good.
    */
   async sendAttachment(
-    recipients: Iterable<string>,
+    recipients: Recipients,
     file: AttachmentSource,
     options: AttachmentOptions = {},
-  ): Promise<SentAttachment> {
+  ): Promise<SentAttachment<CopyOutcome>> {
     this.#checkOpen();
     return this.#attachments.send(recipients, file, { ...options });
   }

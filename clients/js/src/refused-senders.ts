@@ -80,7 +80,7 @@ export class RefusedSenders {
   }
 
   /** Lets the muted senders wake the device again whom the application no longer blocks. */
-  async review(verdictOn: (sender: string) => Verdict): Promise<void> {
+  async review(verdictOn: (sender: string) => Promise<Verdict>): Promise<void> {
     const connection = this.#connection;
     if (!connection?.offer.canRefuse || !connection.offer.hasPush) return;
     // If the relay keeps refusing, the next review makes up for this one.
@@ -89,7 +89,7 @@ export class RefusedSenders {
       // Allowing a sender removes all its entries, so one that is refused too is left alone.
       if (!sender || !isMuted || entries.some((entry) => entry.sender === sender && !entry.isMuted)) continue;
       this.#told.set(sender, true);
-      if (!verdictOn(sender)) this.follow(sender, false);
+      if (!(await verdictOn(sender))) this.follow(sender, false);
     }
   }
 

@@ -26,8 +26,11 @@ export interface Options {
   onReceipt?: (receipt: Receipt) => unknown;
   /** Decides whether a sender who asks for it learns that its message was handled. By default nobody does. */
   allowsReceipt?: (message: Message) => boolean | Promise<boolean>;
-  /** Is asked at the turn of each message, partial file and blob of a later format. */
-  isBlocked?: (sender: string) => Verdict;
+  /**
+   * Is asked at the turn of each message, partial file and blob of a later format. Before anything is deleted, it is
+   * asked again once the whole backlog has been handled.
+   */
+  isBlocked?: (sender: string) => Verdict | Promise<Verdict>;
   /** A handler that runs for longer holds back only its own sender from then on. The default is 2 seconds. */
   stallTimeoutMs?: number;
   /** Gets each send that an earlier client left in the store. By default only failures are reported. */
@@ -149,12 +152,12 @@ export interface AttachmentOptions extends Omit<SendOptions, "onProgress" | "wak
   onProgress?: (progress: { sent: number; total?: number }) => unknown;
 }
 
-export interface SentAttachment {
+export interface SentAttachment<Copy = CopyResult> {
   /** The id that `withdrawAttachment` takes, and that all recipients see. */
   readonly id: string;
   readonly size: number;
   /** The result of each recipient's message. */
-  readonly copies: CopyResult[];
+  readonly copies: Copy[];
 }
 
 export interface UnfinishedUpload {
@@ -213,6 +216,13 @@ export interface CopyResult {
   /** Settles like `send`, and need not be awaited. */
   readonly result: Promise<Sent>;
 }
+
+/** A `CopyResult` whose `status` tells the compiler whether it has an `error`. */
+export type CopyOutcome = CopyResult &
+  ({ readonly status: "stored" } | { readonly status: "waiting" | "failed"; readonly error: WaystationError });
+
+/** A list of ids. A single id is iterable too, but is not an object. */
+export type Recipients = Iterable<string> & object;
 
 /** A snapshot of a message in the outbox. */
 export interface PendingSend {

@@ -3,18 +3,13 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
-import { Identity, memoryStore, seal } from "waystation-client";
+import { Identity, memoryStore } from "waystation-client";
 import { fileStore } from "waystation-client/node";
 import { DAY_MS, deferred } from "../dist/time.js";
 import { HIGH_RATE, newDirectory, startNode } from "./support/node.js";
 import { ADMISSION, sign } from "./support/tokens.js";
 import { until } from "./support/until.js";
-import { countBlobs, numbers, startUser, untilEmpty } from "./support/user.js";
-
-/** Leaves messages for an absent device, in this order. Each is a sender and a text. */
-async function leave(node, identity, ...messages) {
-  for (const [sender, text] of messages) await node.post(identity.id, seal(sender, identity.id, text).body);
-}
+import { leave, numbers, startPair, startUser } from "./support/user.js";
 
 /** A device of a group application. Messages change its list of members, and it blocks everybody else. */
 function newDevice(t, node, founder) {
@@ -92,38 +87,11 @@ async function playGroup(t, nodes, steps) {
 }
 
 test("all devices of a group end with the same members and lines, whenever they were away", async (t) => {
-  const first = await startNode(t, HIGH_RATE);
-  const nodes = [first, await startNode(t, { ...HIGH_RATE, RELAY_CLUSTER_SEEDS: first.gossip })];
-  for (const [from, to] of [nodes, nodes.toReversed()]) {
-    const user = startUser(t, to);
-    await from.post(user.id, seal(user.identity, user.id, "The nodes know each other.").body);
-    await user.received(1);
-  }
+  const nodes = await startPair(t, HIGH_RATE);
   const action = fc.constantFrom("join", "addDevice", "remove", "writeAsRemoved", "goAway", "write", "write", "write");
   const steps = fc.array(fc.tuple(action, fc.noBias(fc.nat(1000))), { minLength: 25, maxLength: 40 });
   const options = { seed: Number(process.env.SEED ?? 1), numRuns: 6, endOnFailure: true };
   await fc.assert(fc.asyncProperty(steps, (each) => playGroup(t, nodes, each)), options);
-});
-
-test("a sender is not blocked while an earlier message, whose handler has failed, may still let it in", async (t) => {
-  const [node, [identity, admin, carol, stranger]] = [await startNode(t), numbers(4).map(() => Identity.generate())];
-  await leave(node, identity, [admin, carol.id], [carol, "hello"], [stranger, "spam"]);
-  const [members, handled] = [new Set([admin.id]), []];
-  let isBroken = true;
-  const bob = startUser(t, node, {
-    identity,
-    isBlocked: (sender) => !members.has(sender),
-    onMessage(message) {
-      if (isBroken) throw new Error("the disk is full");
-      members.add(message.text());
-      handled.push(message.text());
-    },
-  });
-  assert.deepEqual(await bob.caughtUp(), { complete: false, reason: "handler_failed" });
-  assert.equal(await countBlobs(node, identity), 3);
-  isBroken = false;
-  await untilEmpty(node, identity);
-  assert.deepEqual(handled, [carol.id, "hello"]);
 });
 
 test("a handler that stalls holds back only its sender", async (t) => {
@@ -137,6 +105,18 @@ test("a handler that stalls holds back only its sender", async (t) => {
   }
   await startUser(t, node, { identity, onMessage, stallTimeoutMs: 10 }).caughtUp();
   assert.deepEqual(handled, ["passes", "stalls", "waits"]);
+});
+
+test("a slow store, lock, cipher or list of members lets no sender overtake", async (t) => {
+  const [node, [identity, a, b]] = [await startNode(t), numbers(3).map(() => Identity.generate())];
+  const lines = ["a1", "a2", "b3", "a4", "b5", "b6"];
+  await leave(node, identity, ...lines.map((line) => [{ a, b }[line[0]], line]));
+  // Timers fire in order, so each step outlasts the timeout however busy the machine is.
+  const slowly = (value) => new Promise((resolve) => setTimeout(resolve, 10, value));
+  const memory = memoryStore();
+  const store = { ...memory, put: (...all) => memory.put(...all).then(slowly), lock: (_, task) => slowly().then(task) };
+  const options = { store, cipher: { decrypt: (_, data) => slowly(data) }, isBlocked: () => slowly(false) };
+  assert.deepEqual(await startUser(t, node, { identity, ...options, stallTimeoutMs: 1 }).texts(6), lines);
 });
 
 test("with admission, a backlog is limited only by its bytes, and keeps the order of its senders", async (t) => {

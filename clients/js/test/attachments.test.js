@@ -9,7 +9,7 @@ import { newDirectory, startNode } from "./support/node.js";
 import { startProxy } from "./support/proxy.js";
 import { startDead } from "./support/scripted.js";
 import { until } from "./support/until.js";
-import { countBlobs, numbers, startReader, startUser, untilEmpty } from "./support/user.js";
+import { countBlobs, numbers, startPair, startReader, startUser, untilEmpty } from "./support/user.js";
 import { watchedSockets } from "./support/watched.js";
 
 const CHUNK = 262_144;
@@ -88,12 +88,8 @@ test("a handle outlives its client, and a download starts at any offset and wait
 });
 
 test("each request is repeated at another node if its connection breaks", async (t) => {
-  const first = await startNode(t);
-  const [nodes, seen] = [[first, await startNode(t, { RELAY_CLUSTER_SEEDS: first.gossip })], new Set()];
+  const [nodes, seen] = [await startPair(t), new Set()];
   const breaksAt = ({ type, index = 2 }) => /^Attach/.test(type) && index === 2 && !seen.has(type) && seen.add(type);
-  const [alice, bob] = [startUser(t, nodes), startReader(t, nodes[1])];
-  await alice.send(bob.id, "The nodes are linked");
-  await bob.received(1);
   const carol = startReader(t, nodes, { WebSocket: watchedSockets(breaksAt) });
   await carol.sendAttachment([carol.id], new Blob([FILE]).stream());
   const attachment = await firstOf(carol);

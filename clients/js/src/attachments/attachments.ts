@@ -8,8 +8,8 @@ import { type Checked, type Outbox, parseTerms } from "../outbox/outbox.js";
 import type { Terms } from "../outbox/transfer.js";
 import { lacksRoom } from "../relay/room.js";
 import type { Records } from "../stores/records.js";
-import { deferred, within } from "../time.js";
-import type { Attachment, AttachmentOptions, AttachmentSource, CopyResult } from "../types.js";
+import { deferred, type Deferred, within } from "../time.js";
+import type { Attachment, AttachmentOptions, AttachmentSource, CopyOutcome } from "../types.js";
 import type { DownloadOptions, SentAttachment, UnfinishedUpload } from "../types.js";
 import type { Channel } from "./channel.js";
 import { keyOf, loadCheckpoints } from "./checkpoints.js";
@@ -25,17 +25,28 @@ const MAX_UPLOADS = 100;
 const WITHDRAW_TIMEOUT_MS = 45_000;
 const PROBE_TIMEOUT_MS = 5000;
 
+type Sent = SentAttachment<CopyOutcome>;
+
 export interface Opened {
   attachment: Attachment;
   /** The application's own data in the pointer. */
   data: Pointer["data"];
-  /** The last error with which a download has failed for good. */
+}
+
+/** What has become of the downloads of a file while its handler ran. */
+export interface Downloads {
+  hasBegun?: boolean;
+  isCancelled?: boolean;
+  /** The error with which one has failed for good. */
   loss?: WaystationError;
+  /** Resolves when one keeps waiting for a store. */
+  stuck: Deferred<WaystationError>;
 }
 
 export class Attachments {
   readonly #uploads = new Map<Task, Upload>();
   readonly #tasks = new Set<Task>();
+  readonly #watched = new Map<string, Downloads>();
   #closed?: WaystationError;
 
   constructor(
@@ -46,7 +57,7 @@ export class Attachments {
     private readonly report: Report,
   ) {}
 
-  async send(to: Iterable<string>, file: AttachmentSource, options: AttachmentOptions): Promise<SentAttachment> {
+  async send(to: Iterable<string>, file: AttachmentSource, options: AttachmentOptions): Promise<Sent> {
     const { resumeKey, wake } = options;
     const terms = parseTerms({ ...options, wake: typeof wake === "function" || wake });
     const checked = this.outbox.checkRecipients(to);
@@ -84,16 +95,25 @@ export class Attachments {
     const stream: Attachment["stream"] = ({ offset = 0, ...options } = {}) => {
       if (!Number.isInteger(offset) || offset < 0 || offset > size) throw invalid(`offset must be from 0 to ${size}`);
       const task = this.#start(options);
-      task.onEnd((error) => {
-        if (error.reason === "not_found" || error.reason === "damaged") opened.loss = error;
-      });
+      const downloads = this.#watched.get(handle);
+      if (downloads) follow(task, downloads, options.signal);
       const progressed = (received: number) => notify(options.onProgress, { received, total: size }, this.report);
       return download({ owner, pointer, offset, progressed }, task, this.channel);
     };
     const handle = `${owner}.${toBase64Url(bytes.subarray(0, bytes.length - data.length))}`;
     const release = (): Promise<void> => this.releases.release(owner, id);
-    const opened: Opened = { attachment: { id, name, type, size, handle, stream, release }, data };
-    return opened;
+    return { attachment: { id, name, type, size, handle, stream, release }, data };
+  }
+
+  /** Follows the file's downloads that begin from now on, also those through its handle. */
+  watch({ handle }: Attachment): Downloads {
+    const downloads: Downloads = { stuck: deferred() };
+    this.#watched.set(handle, downloads);
+    return downloads;
+  }
+
+  unwatch({ handle }: Attachment): void {
+    this.#watched.delete(handle);
   }
 
   reopen(handle: string): Attachment {
@@ -159,7 +179,7 @@ export class Attachments {
     const description = { name, type, data: parseContents(options.data ?? "") };
     pointerLength(description);
     const recipients = [...new Set(checked.filter((id) => typeof id === "string"))].sort();
-    if (!recipients[0]) throw (checked[0] as CopyResult | undefined)?.error ?? invalid("there is no recipient");
+    if (!recipients[0]) throw (checked[0] as CopyOutcome | undefined)?.error ?? invalid("there is no recipient");
     if (this.#uploads.size >= MAX_UPLOADS) throw new WaystationError("outbox_full", `${MAX_UPLOADS} uploads run`);
     if (resumeKey && [...this.#uploads.values()].some(({ plan }) => plan.resumeKey === resumeKey)) {
       throw invalid("an upload with this resumeKey is running");
@@ -171,7 +191,7 @@ export class Attachments {
     return upload;
   }
 
-  async #send(upload: Upload, checked: Checked, terms: Terms, options: AttachmentOptions): Promise<SentAttachment> {
+  async #send(upload: Upload, checked: Checked, terms: Terms, options: AttachmentOptions): Promise<Sent> {
     try {
       const pointer = await upload.run();
       if (upload.task.error) throw upload.task.error;
@@ -195,7 +215,7 @@ export class Attachments {
   }
 
   /** Queues the pointers, those that wake a device apart from the quiet ones. Throws if the outbox is full. */
-  #announce(checked: Checked, pointer: Pointer, terms: Terms, options: AttachmentOptions): Promise<CopyResult[]> {
+  #announce(checked: Checked, pointer: Pointer, terms: Terms, options: AttachmentOptions): Promise<CopyOutcome[]> {
     const { signal, onWaiting, wake = true } = options;
     const quiet = checked.map((to) => typeof to === "string" && !(typeof wake === "function" ? wake(to) : wake));
     const groups = [false, true].map((isQuiet) => {
@@ -205,4 +225,13 @@ export class Attachments {
     });
     return Promise.all(groups).then((results) => quiet.map((isQuiet) => results[Number(isQuiet)]!.shift()!));
   }
+}
+
+function follow(task: Task, downloads: Downloads, signal?: AbortSignal): void {
+  downloads.hasBegun = true;
+  task.onEnd((error) => {
+    downloads.isCancelled = signal?.aborted;
+    if (error.reason === "not_found" || error.reason === "damaged") downloads.loss = error;
+  });
+  task.onStuck = downloads.stuck.resolve;
 }

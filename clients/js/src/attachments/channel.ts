@@ -173,6 +173,7 @@ export class Channel {
       return this.#outdated.add(connection.url).size < this.nodes ? connection.end(error) : this.disconnect(error);
     }
     this.#outdated.clear();
+    connection.isForChunks = true;
     const sentAt = performance.now();
     if (!(await connection.ping()) || connection.hasEnded) return;
     const roundTripMs = performance.now() - sentAt;

@@ -3,10 +3,16 @@
 import { WaystationError } from "../errors.js";
 import { DAY_MS, deferred, type Timer } from "../time.js";
 
+/** A store that has been out of reach for this long is not just restarting. */
+const STUCK_MS = 20_000;
+
 export class Task {
   error?: WaystationError;
+  /** Is called when the relay has answered nothing but `unavailable` for a long time. */
+  onStuck?: (obstacle: WaystationError) => void;
   readonly #cleanups = new Set<(error: WaystationError) => void>();
   #obstacle?: WaystationError;
+  #unavailableSince?: number;
 
   constructor(signal?: AbortSignal, private readonly onWaiting?: (obstacle: WaystationError) => void) {
     // Node warns of more than ten listeners on one signal, so each task listens to a signal of its own.
@@ -38,6 +44,9 @@ export class Task {
   waitsFor(obstacle?: WaystationError): void {
     if (obstacle && obstacle.reason !== this.#obstacle?.reason) this.onWaiting?.(obstacle);
     this.#obstacle = obstacle;
+    if (!obstacle) this.#unavailableSince = undefined;
+    if (obstacle?.reason !== "unavailable") return;
+    if (performance.now() - (this.#unavailableSince ??= performance.now()) >= STUCK_MS) this.onStuck?.(obstacle);
   }
 
   /** Settles like `work`, or rejects as soon as the task has ended. */

@@ -16,6 +16,9 @@ import { MAX_IN_FLIGHT } from "./window.js";
 
 /** The relay finishes no upload that began more than 20 hours ago, so a later start would hardly get through. */
 const RESUMABLE_MS = 19 * 3_600_000;
+const MAX_PASSES = 3;
+/** A file that can be read again starts over if it has changed, or if the relay cannot find all its chunks. */
+const STARTS_OVER = ["source_changed", "not_found", "unavailable"];
 
 export interface UploadPlan {
   source: Source;
@@ -50,12 +53,14 @@ export class Upload {
     this.task.endAt(this.#state.expiresAt, "expired");
     const isForOthers = (this.#state.recipients ?? recipients).join() !== recipients.join();
     if (isForOthers || Date.now() - this.#state.startedAt > RESUMABLE_MS) this.#discard();
-    try {
-      return await this.#transfer();
-    } catch (cause) {
-      if (!source.blob || !["not_found", "source_changed"].includes(asError(cause, "platform").reason)) throw cause;
-      this.#discard();
-      return this.#transfer();
+    for (let passes = 1; ; passes++) {
+      try {
+        return await this.#transfer();
+      } catch (cause) {
+        const mayStartOver = source.blob && STARTS_OVER.includes(asError(cause, "platform").reason);
+        if (!mayStartOver || passes === MAX_PASSES) throw cause;
+        this.#discard();
+      }
     }
   }
 
@@ -99,15 +104,24 @@ export class Upload {
     const tooLarge = checkSize(pointerLength(description), { isPointer: true }, limits);
     if (tooLarge) throw tooLarge;
 
-    // A failed chunk ends only this pass over the file, since another may follow.
-    const pass = new Task(undefined, (obstacle) => this.task.waitsFor(obstacle));
-    this.task.onEnd((error) => pass.end(error));
-    const size = await pass.race(this.#storeChunks(chunkBytes, maxBytes, pass)).finally(() => pass.end());
+    const size = await this.#step((pass) => this.#storeChunks(chunkBytes, maxBytes, pass));
     state.recipients = recipients;
     await this.#save(this.task);
-    const payload = { type: "AttachmentFinish", attachment_id: state.id, recipient_ids: recipients };
-    await this.channel.complete({ payload: { ...payload, ttl_secs: secondsUntil(state.expiresAt) } }, this.task);
+    const finish = { type: "AttachmentFinish", attachment_id: state.id, chunks: state.sent, recipient_ids: recipients };
+    await this.#step((step) => {
+      // The chunks that the relay cannot reach may never come back.
+      step.onStuck = (obstacle) => step.end(obstacle);
+      return this.channel.complete({ payload: { ...finish, ttl_secs: secondsUntil(state.expiresAt) } }, step);
+    });
+    this.task.waitsFor(undefined);
     return { ...description, id: state.id, key: state.key, size, chunkBytes };
+  }
+
+  /** Runs work whose failure ends only this pass over the file, since another may follow. */
+  #step<T>(work: (step: Task) => Promise<T>): Promise<T> {
+    const step = new Task(undefined, (obstacle) => this.task.waitsFor(obstacle));
+    this.task.onEnd((error) => step.end(error));
+    return step.race(work(step)).finally(() => step.end());
   }
 
   /** Reads the whole file, sends the chunks that are not stored yet, and returns its size. */

@@ -17,13 +17,16 @@ export interface Piece {
 export class Assembly {
   /** Duplicates are kept too, because the acknowledgment of one copy would delete all of them. */
   readonly pieces = new Map<string, Piece>();
-  status: "partial" | "complete" | "dropped" = "partial";
+  /** A message is `left` if its attachment could not be downloaded. It then waits for the next client. */
+  status: "partial" | "complete" | "dropped" | "left" = "partial";
+  /** Whether `isBlocked` is about to be asked for this partial file. */
+  isBeingJudged = false;
   lastReceivedAt = 0;
   /** When the store was last searched for chunks that another tab has spooled. */
   searchedAt = 0;
   #covered: Ranges = [];
 
-  constructor(readonly first: ReceivedChunk) {}
+  constructor(public first: ReceivedChunk) {}
 
   /** The id of one of its blobs that the relay still has. */
   get waitingBlob(): string | undefined {

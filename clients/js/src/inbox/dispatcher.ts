@@ -1,19 +1,19 @@
 /**
  * Runs the application's handlers one at a time, in the order of arrival, and until they pass.
  *
- * A sender whose job throws or stalls is *set aside*: its later jobs wait for that one, and the other senders go on.
+ * A sender whose job throws, or whose handler stalls, is *set aside*: its later jobs wait for that one, and the other
+ * senders go on.
  */
 
 import { type Report, WaystationError } from "../errors.js";
 import { backoff, deferred, type Timer } from "../time.js";
 
 const LONGEST_BACKOFF_MS = 60_000;
+/** Outside its handler, a job waits only for locks, stores and ciphers. They may be slow, but not for this long. */
+const LONGEST_STEP_MS = 30_000;
 
-/**
- * `overtakes` tells whether an earlier job is unfinished, because its sender was set aside. A job may then resolve with
- * "later", and is run again when such a sender goes on.
- */
-export type Work = (overtakes: () => boolean) => Promise<"later" | void>;
+/** A job that resolves with "later" is *postponed* with its sender's later ones, until `resumePostponed` is called. */
+export type Work = () => Promise<"later" | void>;
 
 /** The unfinished jobs of one sender, of which there is at least one. */
 interface Lane {
@@ -28,11 +28,12 @@ export class Dispatcher {
   readonly #lanes = new Map<string, Lane>();
   /** The lanes whose first job may run, in the order of those jobs. */
   readonly #ready: Lane[] = [];
-  readonly #aside = new Set<Lane>();
   readonly #postponed = new Set<Lane>();
   /** The lane whose job keeps all others waiting. */
   #turn?: Lane;
   #stall?: Timer;
+  /** The time that the job gets before its turn ends. */
+  #allowedMs = 0;
   #progress = deferred<void>();
   #count = 0;
   #isStopped = false;
@@ -46,12 +47,32 @@ export class Dispatcher {
     this.#next();
   }
 
-  /** Waits for the jobs that are queued now, but not for retries. Returns whether all have passed. */
+  /** Runs a handler within the job of `sender`. Only here does the short timeout apply. */
+  async timed<T>(sender: string, handler: () => T): Promise<Awaited<T>> {
+    if (this.#turn?.sender === sender) this.#allow(this.stallMs);
+    try {
+      return await handler();
+    } finally {
+      if (this.#turn?.sender === sender) this.#allow(Math.max(this.stallMs, LONGEST_STEP_MS));
+    }
+  }
+
+  /** Starts the running job's timeout anew, because the library has kept the device busy. */
+  extendTurn(): void {
+    if (this.#turn) this.#allow(this.#allowedMs);
+  }
+
+  resumePostponed(): void {
+    for (const lane of this.#postponed) this.#schedule(lane);
+    this.#postponed.clear();
+    this.#next();
+  }
+
+  /** Waits for the jobs that are queued now, but not for retries. Returns whether all have passed or are postponed. */
   async drained(): Promise<boolean> {
     const count = this.#count;
-    const isLeft = (lane: Lane): boolean => firstOf(lane) < count;
-    const isMoving = (lane: Lane): boolean => isLeft(lane) && lane.failures === 0 && !this.#postponed.has(lane);
-    while (some(this.#lanes.values(), isMoving)) await this.#progress.promise;
+    const isLeft = (lane: Lane): boolean => firstOf(lane) < count && !this.#postponed.has(lane);
+    while (some(this.#lanes.values(), (lane) => isLeft(lane) && lane.failures === 0)) await this.#progress.promise;
     return !some(this.#lanes.values(), isLeft);
   }
 
@@ -78,29 +99,29 @@ export class Dispatcher {
     const lane = this.#turn || this.#isStopped ? undefined : this.#ready.shift();
     if (!lane) return;
     this.#turn = lane;
-    this.#stall = setTimeout(() => {
-      this.#aside.add(lane);
-      this.#endTurn(lane);
-    }, this.stallMs);
+    this.#allow(Math.max(this.stallMs, LONGEST_STEP_MS));
     lane.running = this.#run(lane);
   }
 
+  #allow(ms: number): void {
+    const lane = this.#turn;
+    clearTimeout(this.#stall);
+    this.#allowedMs = ms;
+    if (!this.#isStopped) this.#stall = setTimeout(() => this.#endTurn(lane), ms);
+  }
+
   async #run(lane: Lane): Promise<void> {
-    const { number, work } = lane.jobs[0]!;
-    const overtakes = (): boolean => some(this.#aside, (other) => firstOf(other) < number);
     try {
       // The job begins outside the caller's stack, as it would if it had to wait for its turn.
-      const outcome = await Promise.resolve(overtakes).then(work);
+      const outcome = await Promise.resolve().then(lane.jobs[0]!.work);
       lane.failures = 0;
       if (outcome !== "later") lane.jobs.shift();
-      if (this.#aside.delete(lane)) this.#resumePostponed();
       if (lane.jobs.length === 0) this.#lanes.delete(lane.sender);
-      else if (outcome === "later" && overtakes()) this.#postponed.add(lane);
+      else if (outcome === "later") this.#postponed.add(lane);
       else this.#schedule(lane);
     } catch (cause) {
       if (this.#isStopped) return;
       this.report(new WaystationError("handler_failed", undefined, cause));
-      this.#aside.add(lane);
       lane.retry = setTimeout(() => {
         this.#schedule(lane);
         this.#next();
@@ -111,12 +132,7 @@ export class Dispatcher {
     this.#progress = deferred();
   }
 
-  #resumePostponed(): void {
-    for (const lane of this.#postponed) this.#schedule(lane);
-    this.#postponed.clear();
-  }
-
-  #endTurn(lane: Lane): void {
+  #endTurn(lane?: Lane): void {
     if (this.#turn === lane) {
       clearTimeout(this.#stall);
       this.#turn = undefined;

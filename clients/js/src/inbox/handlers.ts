@@ -7,18 +7,34 @@ import { ID_BYTES } from "../attachments/format.js";
 import { type Report, WaystationError } from "../errors.js";
 import { messageId, wantsReceipt } from "../numbering.js";
 import type { RefusedSenders } from "../refused-senders.js";
-import type { Message, Options, Unreadable, Verdict } from "../types.js";
+import type { Records } from "../stores/records.js";
+import type { Message, Options, Unreadable } from "../types.js";
 import type { Assembly } from "./assembly.js";
+import type { Dispatcher } from "./dispatcher.js";
 import { parseReceipt, type Receipts } from "./receipts.js";
+
+/** The dispatcher's name for the senders who have not proven who they are. */
+export const UNKNOWN_SENDER = "unreadable";
+const MAX_DOWNLOADS = 3;
 
 interface Decrypted {
   message: Message;
+  plaintext: Uint8Array;
   file?: Opened;
+  failedDownloads: number;
+}
+
+/** Is thrown for a message whose file cannot be had now. The message stays at the relay, and later ones pass it. */
+export class FileLeft extends WaystationError {
+  /** A handler that waits for a store goes on, and may still pass. */
+  running?: Promise<unknown>;
 }
 
 export class Handlers {
   constructor(
     private readonly options: Options,
+    private readonly dispatcher: Dispatcher,
+    private readonly records: Records,
     private readonly receipts: Receipts,
     private readonly refused: RefusedSenders,
     private readonly attachments: Attachments,
@@ -28,23 +44,35 @@ export class Handlers {
   /** Returns the job that handles a complete assembly, and that is run again if it throws. */
   jobFor(assembly: Assembly): (missing: number) => Promise<void> {
     const { from, isReceipt } = assembly.first;
+    const timed = <T>(handler: () => T) => this.dispatcher.timed(from, handler);
     if (isReceipt) {
       const ids = parseReceipt(assembly.join());
       return async () => {
-        for (; ids[0]; ids.shift()) await this.options.onReceipt?.({ from, id: ids[0] });
+        for (; ids[0]; ids.shift()) await timed(() => this.options.onReceipt?.({ from, id: ids[0]! }));
       };
     }
     // Retries get the same message, because a cipher with state can decrypt it only once.
     let decrypted: Decrypted | undefined;
     return async (missing) => {
-      decrypted ??= await this.#decrypt(assembly, missing);
-      if (!decrypted) return this.decline(assembly);
-      const { message, file } = decrypted;
+      const { message, file, plaintext } = (decrypted ??= await this.#decrypt(assembly, missing)) ?? {};
+      if (!message) return this.decline(assembly);
       // This comes first, so that its failure does not repeat a handler that has passed.
-      const confirms = wantsReceipt(assembly.first) && (await this.options.allowsReceipt?.(message));
-      await (file ? this.#handleFile(message, file) : this.options.onMessage?.(message));
+      const confirms = wantsReceipt(assembly.first) && (await timed(() => this.options.allowsReceipt?.(message)));
+      try {
+        await timed(() => (file ? this.#handleFile(decrypted!, file) : this.options.onMessage?.(message)));
+      } catch (cause) {
+        // The cipher will have moved on by the next start.
+        const needsCopy = cause instanceof FileLeft && this.options.cipher;
+        if (needsCopy) await this.records.put(keyOf(assembly), {}, plaintext).catch(this.report);
+        throw cause;
+      }
       if (confirms) this.receipts.add(from, message.id);
     };
+  }
+
+  /** Deletes what was saved for a message that had been left at the relay. */
+  async forget(assembly: Assembly): Promise<void> {
+    if (assembly.first.isPointer && this.options.cipher) await this.records.delete(keyOf(assembly));
   }
 
   /** Releases the attachment, if there is one, of a message that the application does not get. */
@@ -55,40 +83,45 @@ export class Handlers {
   /** `sender` is given if the library's own encryption has proven it. */
   async unreadable(blob: Omit<Unreadable, "refuse">, blobId?: string, sender?: string): Promise<void> {
     const refuse = async (): Promise<void> => (blobId ? this.refused.refuse(blobId, sender) : undefined);
-    if (this.options.onUnreadable) await this.options.onUnreadable({ ...blob, refuse });
-    else this.report(new WaystationError("unreadable", undefined, blob.cause));
+    if (!this.options.onUnreadable) return this.report(new WaystationError("unreadable", undefined, blob.cause));
+    await this.dispatcher.timed(sender ?? UNKNOWN_SENDER, () => this.options.onUnreadable?.({ ...blob, refuse }));
   }
 
-  /** A blocked sender's blobs are deleted, so no other value counts than the two that say so. */
-  verdictOn(sender: string): Verdict {
+  /**
+   * A file must not hold back its sender's messages for ever. The handler's error says little, because browsers replace
+   * that of a stream, so this goes by what has become of the handler's downloads.
+   */
+  async #handleFile(decrypted: Decrypted, { attachment }: Opened): Promise<void> {
+    const downloads = this.attachments.watch(attachment);
+    const running = (async () => void (await this.options.onAttachment?.({ ...decrypted.message, attachment })))();
+    const detail = `an attachment from ${decrypted.message.from}`;
+    let obstacle: WaystationError | undefined;
     try {
-      const verdict = this.options.isBlocked?.(sender);
-      return verdict === "refuse" ? verdict : verdict === true;
+      obstacle = await Promise.race([running, downloads.stuck.promise]);
     } catch (cause) {
-      this.report(new WaystationError("handler_failed", undefined, cause));
-      return false;
+      if (downloads.loss) {
+        this.report(downloads.loss);
+        return await attachment.release();
+      }
+      const isCancelled = downloads.isCancelled || (cause as Error | undefined)?.name === "AbortError";
+      if (!downloads.hasBegun || (++decrypted.failedDownloads < MAX_DOWNLOADS && !isCancelled)) throw cause;
+      throw new FileLeft("handler_failed", `${detail} stays at the relay until the next start`, cause);
+    } finally {
+      this.attachments.unwatch(attachment);
     }
-  }
-
-  /** No retry brings a lost file back, so it must not hold back its sender's messages for ever. */
-  async #handleFile(message: Message, file: Opened): Promise<void> {
-    try {
-      await this.options.onAttachment?.({ ...message, attachment: file.attachment });
-    } catch (cause) {
-      if (!file.loss || (cause !== file.loss && (cause as Error | undefined)?.cause !== file.loss)) throw cause;
-      this.report(file.loss);
-      await file.attachment.release();
-    }
+    if (obstacle) throw Object.assign(new FileLeft(obstacle.reason, `later messages pass ${detail}`), { running });
   }
 
   async #decrypt(assembly: Assembly, missing: number): Promise<Decrypted | undefined> {
     const [{ from, sequence, isPointer }, { cipher }] = [assembly.first, this.options];
+    const [saved] = isPointer && cipher ? await this.records.list(keyOf(assembly)) : [];
     let data = assembly.join();
+    let plaintext: Uint8Array<ArrayBuffer>;
     let file: Opened | undefined;
     try {
       const clear = data.subarray(0, isPointer ? ID_BYTES : 0);
       const rest = data.subarray(clear.length);
-      const plaintext = cipher ? parseContents(await cipher.decrypt(from, rest)) : rest;
+      plaintext = cipher ? parseContents(saved?.data ?? (await cipher.decrypt(from, rest))) : rest;
       if (isPointer) file = this.attachments.open(from, concatBytes(clear, plaintext));
       data = file?.data ?? plaintext;
     } catch (cause) {
@@ -96,6 +129,11 @@ export class Handlers {
       return undefined;
     }
     const text = (): string => new TextDecoder("utf-8", { ignoreBOM: true }).decode(data);
-    return { message: { id: messageId(assembly.first), from, sequence, missing, data, text }, file };
+    const message = { id: messageId(assembly.first), from, sequence, missing, data, text };
+    return { message, plaintext, file, failedDownloads: 0 };
   }
+}
+
+function keyOf({ first }: Assembly): string {
+  return `decrypted.${first.from}.${messageId(first)}.`;
 }

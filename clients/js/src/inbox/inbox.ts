@@ -1,6 +1,7 @@
 /** Turns blobs into messages, hands each to the application once, and acknowledges its blobs afterwards. */
 
 import type { Attachments } from "../attachments/attachments.js";
+import { ID_BYTES } from "../attachments/format.js";
 import { LaterFormat, openChunk, type ReceivedChunk } from "../blob.js";
 import { asError, type Reason, type Report, WaystationError } from "../errors.js";
 import { messageId } from "../numbering.js";
@@ -14,9 +15,10 @@ import { Acknowledgments, MAX_HELD } from "./acknowledgments.js";
 import { Assembly, type Piece } from "./assembly.js";
 import { Dispatcher } from "./dispatcher.js";
 import { Handled } from "./handled.js";
-import { Handlers } from "./handlers.js";
+import { FileLeft, Handlers, UNKNOWN_SENDER } from "./handlers.js";
 import { Receipts } from "./receipts.js";
 import { fillsShare, Spool } from "./spool.js";
+import { Verdicts } from "./verdicts.js";
 
 /** Each blob counts this much beyond its contents, which also bounds their number. */
 const ENTRY_BYTES = 1024;
@@ -26,7 +28,6 @@ const PARTIAL_FILE_TTL_MS = 7 * DAY_MS;
 const STALLED_MS = 2000;
 const SWEEP_MS = 1000;
 const LONGEST_BACKOFF_MS = 60_000;
-const UNREADABLE_QUEUE = "unreadable";
 
 interface Session {
   connection: Connection;
@@ -55,12 +56,15 @@ export class Inbox {
   readonly #kept = new Set<string>();
   /** Blobs that stay at the relay unless their sender is blocked, and whose turn has not come. */
   readonly #undecided = new Set<string>();
+  /** Postponed senders whose blobs take no room, because the inbox was full. */
+  readonly #evicted = new Set<string>();
   readonly #acks = new Acknowledgments();
   readonly #handlers: Handlers;
   readonly #receipts: Receipts;
   readonly #handled: Handled;
   readonly #spool: Spool;
   readonly #dispatcher: Dispatcher;
+  readonly #verdicts: Verdicts;
   #session?: Session;
   #timer?: Timer;
   #arrivals = 0;
@@ -76,10 +80,13 @@ export class Inbox {
     private readonly report: Report,
   ) {
     this.#receipts = new Receipts(replies.sendReceipt);
-    this.#handlers = new Handlers(options, this.#receipts, refused, attachments, report);
+    this.#dispatcher = new Dispatcher(options.stallTimeoutMs, report);
+    this.#handlers = new Handlers(options, this.#dispatcher, records, this.#receipts, refused, attachments, report);
     this.#handled = new Handled(records, report);
     this.#spool = new Spool(records, options.maxInboxBytes * SPOOL_SHARE, this.#acks);
-    this.#dispatcher = new Dispatcher(options.stallTimeoutMs, report);
+    const handled = async () => (await this.#unhandled()) ?? (this.#kept.size > 0 ? "later_format" : undefined);
+    const backlog = { delivered: () => this.#catchUp(), handled };
+    this.#verdicts = new Verdicts(options, this.#dispatcher, backlog, refused, report);
   }
 
   async restore(): Promise<void> {
@@ -120,6 +127,8 @@ export class Inbox {
   receive(delivery: Delivery): void {
     const session = this.#session;
     if (!session || session.missedBytes !== undefined || this.#isStopped) return;
+    if (!session.backlog) this.#dispatcher.extendTurn();
+    if (this.#undecided.has(delivery.id)) return;
     let chunk: ReceivedChunk;
     try {
       chunk = openChunk(this.options.identity, delivery.data);
@@ -133,6 +142,8 @@ export class Inbox {
       this.#acks.send(delivery.id, chunk.data.length);
     } else if (!known && this.#isTooLarge(session, chunk.total)) {
       this.#leave(chunk.from, delivery, this.#skip.bind(this, session, chunk.total));
+    } else if (!known && this.#evicted.has(chunk.from)) {
+      this.#forgo(delivery.id, chunk);
     } else if (!known && this.#admits(session, chunk.data.length)) {
       const piece = { blobId: delivery.id, chunk, receivedAt: Date.now(), arrival: this.#arrivals++, isSpooled: false };
       const file = this.#add(piece);
@@ -147,14 +158,32 @@ export class Inbox {
     session.backlog = backlog;
     this.#sweepLater(session, 0);
     await this.refresh();
-    if (this.options.isBlocked) void this.#reviewMutes();
+    if (!this.options.isBlocked) return;
+    for (const file of this.#partialFiles()) this.#judge(file);
+    void this.#reviewMutes();
   }
 
   /** Waits for the messages that have arrived, and returns the reason if some of them remain. */
   async drained(): Promise<Reason | undefined> {
+    return (await this.#unhandled()) ?? this.#verdicts.settle();
+  }
+
+  async #unhandled(): Promise<Reason | undefined> {
     const session = this.#session;
     if (!(await this.#dispatcher.drained())) return "handler_failed";
-    return session?.hasSkipped || session?.missedBytes !== undefined ? "inbox_full" : undefined;
+    if (session?.hasSkipped || session?.missedBytes !== undefined) return "inbox_full";
+    return [...this.#assemblies.values()].some(({ status }) => status === "left") ? "handler_failed" : undefined;
+  }
+
+  /** An older node cannot be asked again, so its report on the connection's backlog has to do. */
+  async #catchUp(): Promise<Reason | undefined> {
+    const session = this.#session;
+    if (!session?.backlog) return "disconnected";
+    // The sender of a message may have been blocked since its first chunks came.
+    for (const file of this.#partialFiles()) if (this.#verdicts.isPostponed(file.first.from)) this.#judge(file);
+    const { reason } = session.connection.offer.canCatchUp ? await session.connection.catchUp() : session.backlog;
+    await this.refresh();
+    return reason ?? (session.missedBytes === undefined ? undefined : "inbox_full");
   }
 
   async #restoreSpool(of?: ReceivedChunk): Promise<void> {
@@ -170,7 +199,7 @@ export class Inbox {
 
   async #reviewMutes(): Promise<void> {
     await this.#dispatcher.drained();
-    await this.refused.review((sender) => this.#handlers.verdictOn(sender));
+    await this.refused.review((sender) => this.#verdicts.ask(sender));
   }
 
   #isTooLarge(session: Session, total: number): boolean {
@@ -204,33 +233,36 @@ export class Inbox {
     return assembly;
   }
 
-  /**
-   * Asks `isBlocked` at a sender's turn, and passes the answer to `work`. An earlier message that is not handled yet
-   * may be the one that lets the sender in, so nothing is deleted before that has had its effect.
-   */
-  #inTurn(sender: string, blobId: () => string | undefined, work: (isBlocked: boolean) => Promise<void> | void): void {
-    this.#dispatcher.add(sender, async (overtakes) => {
-      const verdict = this.#handlers.verdictOn(sender);
-      if (verdict && overtakes()) return "later";
-      this.refused.follow(sender, verdict, blobId());
-      return work(verdict !== false);
-    });
-  }
-
   #dispatch(assembly: Assembly): void {
     const session = this.#session;
     const job = assembly.status === "complete" ? this.#handlers.jobFor(assembly) : undefined;
-    const handle = async (missing: number): Promise<void> => {
-      // The client may have been closed while another tab held the lock.
-      if (this.#isStopped) throw new WaystationError("closed");
-      await job?.(missing);
-    };
-    this.#inTurn(assembly.first.from, () => assembly.waitingBlob, async (isBlocked) => {
-      if (isBlocked) await this.#handlers.decline(assembly);
-      else if (session && assembly.first.isPointer && (await this.#leavesPointer(session, assembly))) return;
-      else await this.#handled.once(assembly.first, handle);
-      await this.#release(assembly);
+    this.#verdicts.inTurn(assembly.first.from, () => assembly.waitingBlob, async (isBlocked) => {
+      if (assembly.pieces.size === 0) return;
+      if (isBlocked) {
+        await this.#handlers.decline(assembly);
+        await this.#release(assembly);
+      } else if (!(session && assembly.first.isPointer && (await this.#leavesPointer(session, assembly)))) {
+        await this.#handle(assembly, job);
+      }
     });
+  }
+
+  async #handle(assembly: Assembly, job?: (missing: number) => Promise<void>): Promise<void> {
+    try {
+      await this.#handled.once(assembly.first, async (missing) => {
+        // The client may have been closed while another tab held the lock.
+        if (this.#isStopped) throw new WaystationError("closed");
+        await job?.(missing);
+      });
+      await this.#release(assembly);
+    } catch (cause) {
+      if (!(cause instanceof FileLeft)) throw cause;
+      assembly.status = "left";
+      this.report(cause);
+      cause.running?.then(() => this.#handle(assembly)).catch((error: unknown) => {
+        if (!this.#isStopped) this.report(new WaystationError("handler_failed", undefined, error));
+      });
+    }
   }
 
   /** Leaves a pointer at the relay if the application or all nodes are too old for it, and returns whether it did. */
@@ -249,14 +281,51 @@ export class Inbox {
   }
 
   #receivePart(file: Assembly, piece: Piece): void {
-    const { from } = file.first;
+    const save = async (): Promise<void> => {
+      const verdict = await this.#verdicts.ask(file.first.from);
+      if (!verdict && file.status === "partial") await this.#spool.save(file, [piece]);
+    };
     // If this fails, or the sender turns out not to be blocked, the sweep saves the piece.
-    if (this.records.isPersistent && !this.#handlers.verdictOn(from)) this.#spool.save(file, [piece]).catch(() => {});
-    if (!this.options.isBlocked) return;
-    this.#inTurn(from, () => file.waitingBlob, async (isBlocked) => {
+    if (this.records.isPersistent) save().catch(() => {});
+    if (this.options.isBlocked) this.#judge(file);
+  }
+
+  /** Drops a partial file if its sender is blocked. */
+  #judge(file: Assembly): void {
+    if (file.isBeingJudged) return;
+    file.isBeingJudged = true;
+    this.#verdicts.inTurn(file.first.from, () => file.waitingBlob, async (isBlocked) => {
+      file.isBeingJudged = false;
       if (!isBlocked || file.status !== "partial") return;
       file.status = "dropped";
       await this.#release(file);
+    });
+  }
+
+  /**
+   * Frees the room of the postponed messages. Otherwise a blocked sender could fill the inbox, and keep out the rest of
+   * the backlog for which its verdict waits.
+   */
+  #evictPostponed(): void {
+    for (const assembly of this.#assemblies.values()) {
+      const { first, pieces } = assembly;
+      if (!this.#verdicts.isPostponed(first.from) || [...pieces.values()].some(({ isSpooled }) => isSpooled)) continue;
+      this.#evicted.add(first.from);
+      // The sender's queued jobs still refer to the assembly.
+      Object.assign(assembly, { status: "dropped", first: { ...first, data: new Uint8Array() } });
+      for (const { blobId, chunk } of this.#remove(assembly)) this.#forgo(blobId, chunk);
+    }
+  }
+
+  /** Keeps only the id of a blob. If its sender is let in, the blob is fetched again like one that found no room. */
+  #forgo(id: string, { from, isPointer, data }: ReceivedChunk): void {
+    const attachmentId = data.slice(0, isPointer ? ID_BYTES : 0);
+    this.#undecided.add(id);
+    this.#verdicts.inTurn(from, () => id, async (isBlocked) => {
+      this.#undecided.delete(id);
+      this.#evicted.delete(from);
+      if (isBlocked) await this.attachments.decline(from, attachmentId).then(() => this.#acks.send(id));
+      else if (this.#session) this.#session.missedBytes ??= 0;
     });
   }
 
@@ -273,6 +342,7 @@ export class Inbox {
       if (piece.isSpooled) await this.#spool.delete(piece);
       else this.#acks.send(piece.blobId, piece.chunk.data.length);
     }
+    await this.#handlers.forget(assembly);
   }
 
   #receiveUnreadable(session: Session, { id, claimedSender, data }: Delivery, cause: unknown): void {
@@ -281,7 +351,7 @@ export class Inbox {
     if (this.#unreadable.has(id) || !this.#admits(session, size)) return;
     this.#unreadable.add(id);
     this.#bytes += size + ENTRY_BYTES;
-    this.#dispatcher.add(UNREADABLE_QUEUE, async () => {
+    this.#dispatcher.add(UNKNOWN_SENDER, async () => {
       await this.#handlers.unreadable({ claimedSender, data, cause }, id);
       this.#unreadable.delete(id);
       this.#bytes -= size + ENTRY_BYTES;
@@ -291,9 +361,8 @@ export class Inbox {
 
   /** Leaves a blob at the relay and calls `left`, or deletes the blob if its sender is blocked. */
   #leave(sender: string, { id, data: { length } }: Delivery, left: () => void): void {
-    if (this.#undecided.has(id)) return;
     this.#undecided.add(id);
-    this.#inTurn(sender, () => id, (isBlocked) => {
+    this.#verdicts.inTurn(sender, () => id, (isBlocked) => {
       this.#undecided.delete(id);
       return isBlocked ? this.#acks.send(id, length) : left();
     });
@@ -324,10 +393,12 @@ export class Inbox {
     if (session.missedBytes !== undefined) {
       await this.#dispatcher.drained();
       if (this.#isStopped) return;
+      this.#evictPostponed();
       // The relay has no flow control for deliveries, and repeats a blob only on a new connection.
       if (this.#hasRoom(session.missedBytes)) return session.connection.end(new WaystationError("inbox_full"));
     }
-    const mayExpire = this.records.isPersistent && session.backlog?.complete;
+    this.#verdicts.poll();
+    const mayExpire = this.records.isPersistent && session.backlog?.complete && session.missedBytes === undefined;
     for (const file of this.#partialFiles()) {
       await this.#searchSpool(file);
       await this.#handled.refresh(file.first);
@@ -352,7 +423,9 @@ export class Inbox {
 
   /** Spools the messages that have stalled. Without a persistent store, it can only report a full mailbox. */
   async #relieve(messages: Assembly[], { limits }: Session, reason: Reason): Promise<void> {
-    const stalled = messages.filter(({ lastReceivedAt }) => Date.now() - lastReceivedAt >= STALLED_MS);
+    const stalled = messages.filter(({ first, lastReceivedAt }) => {
+      return Date.now() - lastReceivedAt >= STALLED_MS && !this.#verdicts.isPostponed(first.from);
+    });
     if (this.records.isPersistent) {
       for (const message of stalled) if (!this.#isStopped) await this.#spool.save(message);
     } else if (stalled[0] && fillsShare(messages, limits)) {

@@ -6,7 +6,7 @@ import { asError, notify, type Report, WaystationError } from "../errors.js";
 import { Numbering } from "../numbering.js";
 import type { Records } from "../stores/records.js";
 import { deferred } from "../time.js";
-import type { Contents, CopyResult, Options, PendingSend, SendOptions, Sent } from "../types.js";
+import type { Contents, CopyOutcome, Options, PendingSend, SendOptions, Sent } from "../types.js";
 import { keyOf, load, type SavedSend } from "./saved.js";
 import type { Scheduler } from "./scheduler.js";
 import { ENTRY_BYTES, Send, type SendContext } from "./send.js";
@@ -17,7 +17,7 @@ const MAX_RECIPIENTS = 1000;
 const BLOCKED_SHARE = 0.5;
 
 /** For each recipient its id, or the result if it gets no copy. */
-export type Checked = (string | CopyResult)[];
+export type Checked = (string | CopyOutcome)[];
 
 export class Outbox {
   readonly #sends = new Map<string, Send>();
@@ -77,7 +77,7 @@ export class Outbox {
     return this.#admit([to], parseContents(contents), parseTerms(options), options).pending[0]!.result;
   }
 
-  async sendToMany(recipients: Iterable<string>, contents: Contents, options: SendOptions): Promise<CopyResult[]> {
+  async sendToMany(recipients: Iterable<string>, contents: Contents, options: SendOptions): Promise<CopyOutcome[]> {
     const [data, terms] = [parseContents(contents), parseTerms(options)];
     return this.sendCopies(this.checkRecipients(recipients), data, terms, options);
   }
@@ -87,7 +87,7 @@ export class Outbox {
   }
 
   /** Throws at once if it queues nothing, and never rejects. */
-  sendCopies(checked: Checked, data: Uint8Array, terms: Terms, options: SendOptions): Promise<CopyResult[]> {
+  sendCopies(checked: Checked, data: Uint8Array, terms: Terms, options: SendOptions): Promise<CopyOutcome[]> {
     const ids = [...new Set(checked.filter((id) => typeof id === "string"))];
     // The application's cipher gives each recipient different contents.
     const isShared = ids.length > 1 && !this.options.cipher;
@@ -128,7 +128,7 @@ export class Outbox {
     for (const send of this.#sends.values()) send.close(error);
   }
 
-  #checkRecipient(recipient: string): string | CopyResult {
+  #checkRecipient(recipient: string): string | CopyOutcome {
     try {
       const to = this.options.identity.parseRecipient(recipient);
       if (!this.#crowdsOut(to)) return to;

@@ -8,7 +8,7 @@ import { notify, type Report, WaystationError } from "../errors.js";
 import { messageId } from "../numbering.js";
 import type { Records } from "../stores/records.js";
 import { DAY_MS, deferred, type Deferred, type Timer } from "../time.js";
-import type { Cipher, CopyResult, PendingSend, SendOptions, Sent } from "../types.js";
+import type { Cipher, CopyOutcome, PendingSend, SendOptions, Sent } from "../types.js";
 import { type Address, save, type SavedSend } from "./saved.js";
 import type { Scheduler } from "./scheduler.js";
 import { type Outgoing, type Terms, Transfer } from "./transfer.js";
@@ -31,7 +31,7 @@ interface Copy {
   transfer: Transfer;
   result: Deferred<Sent>;
   /** Resolves as soon as the copy is stored, has failed, or waits for room. */
-  outcome: Deferred<CopyResult>;
+  outcome: Deferred<CopyOutcome>;
 }
 
 export class Send implements Outgoing {
@@ -67,7 +67,7 @@ export class Send implements Outgoing {
     });
   }
 
-  get outcomes(): Promise<CopyResult>[] {
+  get outcomes(): Promise<CopyOutcome>[] {
     return [...this.#copies].map(({ outcome }) => outcome.promise);
   }
 
@@ -132,14 +132,14 @@ export class Send implements Outgoing {
   }
 
   #blocked(copy: Copy, error?: WaystationError): void {
-    if (error && this.isReady) decide(copy, "waiting", error);
+    if (error && this.isReady) decide(copy, { status: "waiting", error });
   }
 
   async #stored(copy: Copy, url: string): Promise<void> {
     if (!this.#remove(copy)) return;
     await this.#updateRecord();
     copy.result.resolve({ id: copy.id, url });
-    decide(copy, "stored");
+    decide(copy, { status: "stored" });
   }
 
   #fail(copy: Copy, error: WaystationError): void {
@@ -198,11 +198,13 @@ export class Send implements Outgoing {
   }
 }
 
-function decide({ id, transfer, result, outcome }: Copy, status: CopyResult["status"], error?: WaystationError): void {
-  outcome.resolve({ to: transfer.to, id, status, error, result: result.promise });
+type Decision = { status: "stored"; error?: undefined } | { status: "waiting" | "failed"; error: WaystationError };
+
+function decide({ id, transfer, result, outcome }: Copy, decision: Decision): void {
+  outcome.resolve({ to: transfer.to, id, error: undefined, ...decision, result: result.promise });
 }
 
 function reject(copy: Copy, error: WaystationError): void {
   copy.result.reject(error);
-  decide(copy, "failed", error);
+  decide(copy, { status: "failed", error });
 }

@@ -2,7 +2,7 @@
 
 import { redact } from "../admission/jwt.js";
 import { relayError, WaystationError } from "../errors.js";
-import type { Timer } from "../time.js";
+import { deferred, type Deferred, type Timer } from "../time.js";
 import type { CaughtUp } from "../types.js";
 import type { Parts } from "./parts.js";
 import { encodeRequest, parseIncoming } from "./protocol.js";
@@ -41,6 +41,8 @@ export class Connection {
   offer: Offer = {};
   /** Whether a part of a file has passed, in either direction. */
   hasProgressed = false;
+  /** Whether the connection carries attachments, so that a quick answer says nothing about the next request. */
+  isForChunks = false;
   readonly #socket: Socket;
   readonly #requests: Request[] = [];
   #phase: "handshake" | "backlog" | "live" | "ended" = "handshake";
@@ -49,6 +51,9 @@ export class Connection {
   #nextId = 0;
   #hasResponded = false;
   #hasCarriedChunk = false;
+  #largestBytes = NEGLIGIBLE_BYTES;
+  #bytesRead = 0;
+  #caughtUp?: Deferred<CaughtUp>;
 
   constructor(
     readonly url: string,
@@ -85,6 +90,14 @@ export class Connection {
     return this.ask({ type: "Ping" });
   }
 
+  /** Resolves when the node has delivered all that the relay has stored so far. Only one call may run at a time. */
+  async catchUp(): Promise<CaughtUp> {
+    const { promise } = (this.#caughtUp = deferred());
+    const answer = await this.ask({ type: "CatchUp" });
+    if (answer?.type === "success") return promise;
+    return { complete: false, reason: answer ? relayError(answer.reason).reason : "disconnected" };
+  }
+
   /** Resolves with `undefined` if the connection ends first. `bytes` is the size of the contents that go or come. */
   async ask(payload: object, data?: Uint8Array, bytes?: number): Promise<Answer | undefined> {
     const id = this.#newId();
@@ -106,6 +119,7 @@ export class Connection {
     clearTimeout(this.#timer);
     destroySocket(this.#socket, error.reason);
     for (const request of this.#requests.splice(0)) request.resolve(request.answers);
+    this.#caughtUp?.resolve({ complete: false, reason: error.reason });
     this.events.ended(error, serverTimeMs);
   }
 
@@ -141,6 +155,7 @@ export class Connection {
     this.#send(id, payload, data);
     const bytes = size ?? data?.length ?? 0;
     this.#hasCarriedChunk ||= bytes > NEGLIGIBLE_BYTES;
+    this.#largestBytes = Math.max(this.#largestBytes, bytes);
     const followsLarger = this.#hasLarger(bytes);
     return new Promise((resolve) => this.#requests.push({ id, bytes, followsLarger, expected, answers: [], resolve }));
   }
@@ -168,11 +183,13 @@ export class Connection {
     } else if (frame.type === "success" || frame.type === "refusal") {
       this.#answer(frame);
     } else if (frame.type === "caughtUp") {
+      const { complete } = frame;
+      const result = complete ? { complete } : { complete, reason: relayError(frame.reason).reason };
+      if (this.#phase === "live") return this.#caughtUp?.resolve(result);
       this.#phase = "live";
       // A quick answer takes back the time that the watchdog has added because of an earlier connection.
       void this.ping();
-      const { complete } = frame;
-      this.events.caughtUp(complete ? { complete } : { complete, reason: relayError(frame.reason).reason });
+      this.events.caughtUp(result);
     }
   }
 
@@ -204,6 +221,7 @@ export class Connection {
     this.#requests.splice(this.#requests.indexOf(request), 1);
     request.resolve(request.answers);
     this.hasProgressed ||= answer.type === "success" && request.bytes > NEGLIGIBLE_BYTES;
+    if (this.isForChunks && (answer.type !== "success" || request.bytes < this.#largestBytes)) return;
     // This wait says nothing about the time that the backlog, or a much larger request, will take.
     if (this.#phase === "live" && !request.followsLarger && !this.#hasLarger(request.bytes)) this.watchdog.adapt();
   }
@@ -218,6 +236,9 @@ export class Connection {
       const elapsedMs = performance.now() - since;
       this.#watch(heartbeatMs);
       this.#idleMs += elapsedMs;
+      const bytesRead = this.#socket.countBytesRead?.() ?? 0;
+      this.watchdog.received(bytesRead - this.#bytesRead);
+      this.#bytesRead = bytesRead;
       if (this.#requests.length === 0) {
         if (this.#idleMs >= heartbeatMs) void this.ping();
       } else if (this.watchdog.expiresAfter(elapsedMs, this.#phase === "backlog" || this.#hasCarriedChunk)) {

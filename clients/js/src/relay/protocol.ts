@@ -37,6 +37,7 @@ export interface Offer {
   canRefuse?: boolean;
   /** Whether the node answers `RoomQuery`. */
   tellsRoom?: boolean;
+  canCatchUp?: boolean;
   hasAttachments?: boolean;
   /** The size of the largest attachment. */
   attachmentBytes?: number;
@@ -142,6 +143,7 @@ function parseHandshake(payload: Record<string, unknown>): Incoming {
       canBeQuiet: offered.includes("wake") || !offered.includes("push"),
       canRefuse: offered.includes("refuse"),
       tellsRoom: offered.includes("room"),
+      canCatchUp: offered.includes("catch_up"),
       hasAttachments: offered.includes("attachments"),
       attachmentBytes: count(members(payload.limits).attachment_bytes),
       hasPush: offered.includes("push"),

@@ -15,6 +15,8 @@ export interface Socket {
   onclose?: (event: { code: number; reason: string }) => void;
   send(message: string | Uint8Array): void;
   close(code: number): void;
+  /** Counts the bytes of unfinished messages too. Only `ws` can tell. */
+  countBytesRead?(): number;
   /** A transport chooses its next connection by the reason, which `ws` ignores. */
   terminate?(reason: Reason): void;
 }
@@ -65,8 +67,9 @@ async function loadWs(): Promise<OpenSocket> {
     const { WebSocket: Socket } = await import("ws");
     return (url, token, onRefused) => {
       const socket = new Socket(url, token ? { headers: { Authorization: `Bearer ${token}` } } : {});
-      // Bun's replacement for ws lacks this event, and warns of a listener.
+      // Bun's replacement for ws lacks these events, and warns of a listener.
       if (onRefused && !globalThis.process.versions.bun) {
+        socket.on("upgrade", ({ socket: tcp }) => Object.assign(socket, { countBytesRead: () => tcp.bytesRead || 0 }));
         socket.on("unexpected-response", (_, { statusCode, headers }) => onRefused(statusCode, headers["retry-after"]));
       }
       return socket as unknown as Socket;

@@ -5,6 +5,7 @@ import WebSocket from "ws";
 import { sealChunk } from "../../dist/blob.js";
 import { firstHandshake, response } from "../../dist/relay/handshake.js";
 import { encodeRequest, parseIncoming } from "../../dist/relay/protocol.js";
+import { startNode } from "./node.js";
 import { until } from "./until.js";
 
 /** Connects a client to one or more nodes, and records its messages, and the reasons of errors and reconnects. */
@@ -28,6 +29,28 @@ export function startUser(t, nodes, { library = current, identity = library.Iden
 export function startReader(t, nodes, options) {
   const user = startUser(t, nodes, { onAttachment: (message) => user.messages.push(message), ...options });
   return user;
+}
+
+/** Starts two nodes, and resolves when a client at either gets a complete backlog that has a blob of the other. */
+export async function startPair(t, settings = {}) {
+  const first = await startNode(t, settings);
+  const nodes = [first, await startNode(t, { ...settings, RELAY_CLUSTER_SEEDS: first.gossip })];
+  for (const [from, to] of [nodes, nodes.toReversed()]) {
+    const identity = current.Identity.generate();
+    await leave(from, identity, [identity, "The nodes know each other."]);
+    await until(async () => {
+      const options = { urls: to.url, identity, onMessage() {}, onError() {} };
+      const { received, complete } = await current.fetchWaiting(options);
+      if (received > 0 && !complete) await leave(from, identity, [identity, "Once more."]);
+      return received > 0 && complete;
+    });
+  }
+  return nodes;
+}
+
+/** Leaves messages for an absent device, in this order. Each is a sender and a text. */
+export async function leave(node, identity, ...messages) {
+  for (const [sender, text] of messages) await node.post(identity.id, current.seal(sender, identity.id, text).body);
 }
 
 /** Counts the blobs in a mailbox, without acknowledging them. */
