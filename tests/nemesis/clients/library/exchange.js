@@ -32,15 +32,16 @@ const MAX_MESSAGE_BYTES = 2000;
 /**
  * Starts the exchange, until its result is closed.
  * @param {Plan} plan
- * @param {import("../../../../clients/js/dist/index.js").Store} store
+ * @param {(name: string) => import("../../../../clients/js/dist/index.js").Store} openStore
  * @param {(line: string) => void} print
  */
-export function exchange(plan, store, print) {
+export function exchange(plan, openStore, print) {
   /** @param {string} kind @param {object} members */
   function note(kind, members) {
     print(JSON.stringify({ is: kind, wall: wallSeconds(), ...members }));
   }
 
+  const store = openStore("exchange");
   const identity = Identity.fromSecret(plan.secret);
   const partner = Identity.fromSecret(plan.partnerSecret).id;
   const client = connect({
@@ -66,7 +67,7 @@ export function exchange(plan, store, print) {
     onState() {},
   });
   const group = [partner, secondDevice(plan.partnerSecret).id];
-  const members = club(plan, { store, answerTimeoutMs: ANSWER_TIMEOUT_MS }, note);
+  const members = club(plan, openStore, ANSWER_TIMEOUT_MS, note);
 
   /** @param {string} kind @param {import("../../../../clients/js/dist/index.js").Message} message */
   async function receive(kind, { from, sequence, data }) {

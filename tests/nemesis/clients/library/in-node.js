@@ -12,5 +12,5 @@ import { exchange } from "./exchange.js";
 const folder = mkdtempSync(join(tmpdir(), "waystation-nemesis-client-"));
 process.on("exit", () => rmSync(folder, { recursive: true }));
 
-const client = exchange(JSON.parse(process.argv[2]), fileStore(folder), console.log);
+const client = exchange(JSON.parse(process.argv[2]), (name) => fileStore(join(folder, name)), console.log);
 await client.close((await text(process.stdin)) === "stalled");

@@ -15,7 +15,7 @@ POLL_SECONDS = 0.2
 START = """async (plan) => {
     const { exchange } = await import("/tests/nemesis/clients/library/exchange.js");
     window.lines = [];
-    window.client = exchange(plan, library.indexedDbStore("nemesis"), (line) => lines.push(line + "\\n"));
+    window.client = exchange(plan, library.indexedDbStore, (line) => lines.push(line + "\\n"));
 }"""
 
 

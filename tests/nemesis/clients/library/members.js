@@ -20,10 +20,11 @@ const HARMLESS = ["unavailable", "closed", "aborted"];
 /**
  * Runs the club until its result is closed. Each round has a new writer, who may be at any node.
  * @param {import("./exchange.js").Plan} plan
- * @param {Pick<Options, "answerTimeoutMs"> & Required<Pick<Options, "store">>} shared
+ * @param {(name: string) => import("../../../../clients/js/dist/index.js").Store} openStore
+ * @param {number} answerTimeoutMs
  * @param {Note} note
  */
-export function club(plan, { store, answerTimeoutMs }, note) {
+export function club(plan, openStore, answerTimeoutMs, note) {
   /** @param {any} error */
   function onError(error) {
     const causes = [error, error.cause, error.cause?.cause];
@@ -56,7 +57,7 @@ export function club(plan, { store, answerTimeoutMs }, note) {
   /** @param {string} device `steady` stays online, the others come and go, and `slow` does everything slowly. */
   function startDevice(device) {
     const [identity, members, handled] = [Identity.generate(), new Set([founderKey.id]), new Set()];
-    const isSlow = device === "slow";
+    const [store, isSlow] = [openStore(device), device === "slow"];
 
     /** @param {string} item @param {object} facts */
     function handle(item, facts) {
