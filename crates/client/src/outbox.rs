@@ -205,13 +205,24 @@ impl Outbox {
         drop(timeout(WITHDRAWAL_TIMEOUT, self.transmit(&mut upload, &contents)).await);
     }
 
-    /// Opens one session after another until the upload is over.
+    /// Opens one session after another until the upload is over. If a node has died with the first chunks, they are
+    /// sent again, but no more often than there are nodes.
     async fn transmit(&mut self, upload: &mut Upload, contents: &Contents<'_>) -> Result<(), GaveUp> {
+        let (mut left, mut restarts) = (None, self.dialer.nodes());
         while !upload.is_over() {
             let mut session = match self.session.take() {
                 Some(session) => session,
                 None => self.dialer.connect(&Handshake { send_only: true, ..Handshake::default() }).await?,
             };
+            if let Some(node) = left.replace(self.dialer.node()).filter(|node| *node != self.dialer.node())
+                && restarts > 0
+                && upload.stored_bytes() > 0
+                && self.dialer.is_down(node).await
+            {
+                self.dialer.observer.warn("the message starts over, because the node with its first chunks is down");
+                upload.start_over();
+                restarts -= 1;
+            }
             match self.exchange(&mut session, upload, contents).await {
                 Ok(()) => self.session = Some(session),
                 Err(error) => {

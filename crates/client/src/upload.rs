@@ -216,6 +216,13 @@ impl Upload {
         }
     }
 
+    /// Counts all chunks as missing again, except for the recipients who have failed. No frame may be unanswered.
+    pub(super) fn start_over(&mut self) {
+        for transfer in self.transfers.iter_mut().filter(|transfer| transfer.failure.is_none()) {
+            (transfer.missing, transfer.stored_bytes) = (std::iter::once(0..self.bytes).collect(), 0);
+        }
+    }
+
     /// Gives up on one recipient, unless its message is stored or has failed already.
     pub(super) fn fail(&mut self, recipient: usize, cause: &str) {
         let transfer = &mut self.transfers[recipient];

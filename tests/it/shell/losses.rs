@@ -1,4 +1,4 @@
-//! Attachments of which some chunks are on a node that has died, or has lost them.
+//! Files of which some chunks are on a node that has died, or has lost them.
 
 use std::net::SocketAddr;
 
@@ -43,6 +43,20 @@ async fn a_file_starts_over_when_its_first_node_has_died() {
     // The backlog is incomplete while the other node is away.
     shell.fails(&format!("{RECEIVE} --output inbox"), 75, "").await;
     shell.succeeds("cmp photo inbox/*/photo").await;
+}
+
+#[tokio::test]
+async fn a_message_starts_over_when_the_node_with_its_first_chunks_is_down() {
+    let ((node, shell), first) = (Shell::at_new_node(&[]).await, TestNode::start(&[]).await);
+    let (proxy, photo) = (TcpProxy::start(&[first.public]).await, shell.random_file("photo", 3_000_000));
+    // The fifth chunk is sent only when the first has been confirmed.
+    proxy.stall_after(2_300_000);
+    let sender = shell.start(&format!("{SEND} --file photo --url ws://{},ws://{}", proxy.address, node.public));
+    until("the upload stalls", || proxy.has_stalled()).await;
+    proxy.disconnect();
+    let sent = ended(sender).await;
+    assert!(sent.code == Some(0) && sent.stderr.contains("starts over"), "{}", sent.stderr);
+    assert!(shell.run(RECEIVE).await.stdout == photo);
 }
 
 #[tokio::test]

@@ -83,7 +83,7 @@ async fn a_download_whose_connections_keep_breaking_lets_later_messages_pass() {
     shell.send_to_bob("text").await;
     proxy.stall_after(100_000);
     // The follower never gives up on the relay. It leaves each connection that stalls, and the test cuts them sooner.
-    let mut follower = shell.start("exec waystation receive --key bob.key --follow --count 1");
+    let follower = shell.start("exec waystation receive --key bob.key --follow --count 1");
     let served = &node.node().metrics.mailbox.attachment_bytes;
     let cut_each_fetch = async {
         loop {
@@ -92,11 +92,10 @@ async fn a_download_whose_connections_keep_breaking_lets_later_messages_pass() {
             proxy.cut();
         }
     };
-    tokio::select! {
-        _ = follower.wait() => {}
-        () = cut_each_fetch => {}
-    }
-    let received = ended(follower).await;
+    let received = tokio::select! {
+        received = ended(follower) => received,
+        never = cut_each_fetch => never,
+    };
     assert!(received.stdout == b"text\n" && received.stderr.contains("keeps breaking"), "{}", received.stderr);
     assert_eq!(node.count_blobs(), 12 + 2);
 }
