@@ -208,9 +208,13 @@ def test_a_copy_of_the_state_opens_no_line_that_the_device_has_read(group, membe
     carol.begin_commit("rotate")
     lines.append(send(bob, "during her commit", carol))
     carol.reload()
+    heard.append("during her commit")
+    carol.hears(*heard)
+    assert carol.call("stolen", lines) == []
+
     alice.call("rotate")
     lines += [send(alice, "in the last epoch", carol), send(alice, "unread")]
-    carol.hears(*heard, "during her commit", "in the last epoch")
+    carol.hears(*heard, "in the last epoch")
     assert carol.call("stolen", lines) == ["unread"]
 
 
