@@ -19,7 +19,7 @@ use waystation_config::Config;
 use waystation_domain::clock::Millis;
 use waystation_domain::ids::NodeId;
 use waystation_edge::admin::{DismissError, Dismissals, Dismissed};
-use waystation_mailbox::MailboxService;
+use waystation_mailbox::{Losses, MailboxService};
 use waystation_observe::log_limiter;
 use waystation_observe::metrics::Metrics;
 use waystation_observe::problems::{Kind, Problem};
@@ -185,7 +185,9 @@ impl LossReport {
 
     /// Publishes the ledger to the list of problems, the other nodes, the disk and the mailbox service.
     async fn publish(&mut self, live: &Live) -> io::Result<()> {
-        self.mailbox.expect_nodes(self.ledger.nodes_with_data(live, time::now()), self.ledger.may_have_loss(live));
+        let has_returned = self.ledger.has_returned(&self.membership.me().node, live, time::now());
+        let losses = Losses { nodes: self.ledger.nodes_in_doubt(live), has_returned };
+        self.mailbox.expect_nodes(self.ledger.nodes_with_data(live, time::now()), losses);
         let mut text = self.own_statement().map(Statement::heading).unwrap_or_default();
         if self.joining.has_ended() {
             self.report(live, time::now());

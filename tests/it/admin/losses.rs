@@ -156,6 +156,43 @@ async fn a_node_that_returns_empty_is_listed_until_it_is_dismissed_though_the_ot
 }
 
 #[tokio::test]
+async fn a_volume_that_returns_delivers_what_sessions_have_missed_and_not_what_they_have_acknowledged() {
+    let [other, mut node] = Machine::cluster().await;
+    let store = async |node: &Machine, to, message: &str| {
+        TestMailbox::plain(node.public(), &id('a')).await.store(message, &id(to), message.as_bytes()).await;
+    };
+    let mut early = Application::open(other.public(), handshake(&id('b'))).await;
+    early.backlog().await;
+    store(&node, 'b', "acknowledged").await;
+    let blob = early.expect_blob(b"acknowledged").await;
+    store(&node, 'c', "missed").await;
+    node.end(Process::sigkill).await;
+    let volume = tempfile::tempdir().unwrap();
+    fs::rename(node.path(""), volume.path()).unwrap();
+    node.start().await;
+    other.losses_are(&[("data_lost", "node-1")]).await;
+    other.has_judged(&node).await;
+
+    let mut late = Application::open(other.public(), handshake(&id('c'))).await;
+    assert_eq!(late.backlog().await, (vec![], "unavailable".to_owned()));
+    store(&node, 'c', "moves the cursor").await;
+    late.expect_blob(b"moves the cursor").await;
+    let ack = json!({"type": "Acknowledgment", "message_id": blob.id, "status": "ReceivedByRecipient"});
+    early.send("a", &ack, b"").await;
+    early.ping().await;
+
+    printed(node.admin, &["drain", "--evacuate", "--stay", "--watch"]).await;
+    other.ledger_has(" empty ").await;
+    node.end(Process::sigkill).await;
+    node.wipe();
+    fs::rename(volume.path(), node.path("")).unwrap();
+    node.start().await;
+    late.expect_blob(b"missed").await;
+    metric_is(node.public(), "waystation_mailbox_blobs", |blobs| blobs == 1.0).await;
+    early.ping().await;
+}
+
+#[tokio::test]
 async fn a_single_node_lists_a_store_that_has_gone_until_a_backup_is_restored() {
     let [mut node] = Machine::cluster().await;
     node.store_blob("m").await;

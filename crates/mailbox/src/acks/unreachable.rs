@@ -78,9 +78,14 @@ impl Acks {
         })
     }
 
-    /// Returns the other stores of this cluster, live or seen lately, that did not confirm.
+    /// Returns the other stores of this cluster, live or seen lately, that did not confirm. A store with a loss
+    /// cannot confirm for the blobs that it may get back.
     pub(super) async fn unconfirmed_stores(&self, confirmed: &Confirmed) -> Result<SmallVec<[StoreId; 2]>, StoreError> {
         let stores = self.store.other_stores().await?;
-        Ok(stores.into_iter().filter(|store| !confirmed.stores.contains(store)).collect())
+        Ok(stores
+            .into_iter()
+            .filter(|store| !confirmed.stores.contains(store))
+            .chain(self.nodes.lost_stores())
+            .collect())
     }
 }

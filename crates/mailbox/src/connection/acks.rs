@@ -104,9 +104,9 @@ impl Connections {
             drop(session.delivered.lock().await);
         }
         let holders = session.delivery.lock().acknowledge(ack.kind, ack.message);
-        let (deleted, unconfirmed) = match holders.is_empty() {
-            false => self.delete_sent(session, mailbox, ack, &holders).await,
-            true => self.delete_unknown(session, mailbox, id, ack).await,
+        let (deleted, unconfirmed) = match self.delete_sent(session, mailbox, ack, &holders).await {
+            Some(outcome) => outcome,
+            None => self.delete_unknown(session, mailbox, id, ack).await,
         };
         if !unconfirmed.is_empty() {
             // The tombstone prevents delivery of the remaining copies when their nodes are back.
@@ -120,15 +120,16 @@ impl Connections {
     }
 
     /// Deletes a message at the holders that delivered it to this session, or have other copies of it. Returns the
-    /// number of deleted copies, and the stores that did not confirm.
+    /// number of deleted copies, and the stores that did not confirm. Returns `None` if all deny knowing the message,
+    /// as one does that has restarted without its volume.
     async fn delete_sent(
         &self,
         session: &Session,
         mailbox: MailboxKey,
         mut ack: PendingAck,
         holders: &[Holder],
-    ) -> (u64, Unconfirmed) {
-        let mut deleted = 0;
+    ) -> Option<(u64, Unconfirmed)> {
+        let (mut deleted, mut is_known) = (0, false);
         let mut silent = SmallVec::<[Holder; 2]>::new();
         // One after the other: the sender gets receipts from the first that has the message, and none from the others.
         // This node is the first, so that its copy is not delivered again while another node does not answer.
@@ -142,10 +143,14 @@ impl Connections {
                 continue;
             };
             deleted += result.deleted;
+            is_known |= result.is_known();
             // A holder without a tombstone has moved its copy, and the receipts come from the new holder.
             if result.has_tombstone {
                 ack.receipts = Receipts::None;
             }
+        }
+        if !is_known && silent.is_empty() {
+            return None;
         }
         let mut unconfirmed = Unconfirmed::default();
         for holder in silent {
@@ -166,7 +171,7 @@ impl Connections {
                 None => {}
             }
         }
-        (deleted, unconfirmed)
+        Some((deleted, unconfirmed))
     }
 
     /// Deletes a message that was delivered on another connection or long ago, so its holder is not known here. Returns

@@ -148,6 +148,8 @@ impl Delivery {
                 let holder = state.add_holder(location, kind);
                 if let Some(position) = position.filter(|_| out_of_order || kind == MailboxKind::Devices) {
                     state.add_out_of_order(kind, holder, position);
+                } else if out_of_order {
+                    state.rewind(kind, holder);
                 }
             }
             self.wake(&session);

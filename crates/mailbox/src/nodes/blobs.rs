@@ -94,8 +94,9 @@ impl Nodes {
     /// Notifies a subscriber that a store has blobs of a mailbox, with the positions of out-of-order arrivals.
     pub fn notify(&self, to: &Remote, holder: &StoreId, mailbox: MailboxKey, out_of_order: &[BlobPosition]) {
         let waiting = MailWaiting { mailbox: convert::mailbox(&mailbox), ..MailWaiting::default() };
-        if out_of_order.is_empty() {
-            return self.notify_once(to, holder, mailbox, waiting);
+        let late = *holder == self.context.cluster.store && self.losses.lock().has_returned;
+        if out_of_order.is_empty() || late {
+            return self.notify_once(to, holder, mailbox, MailWaiting { late, ..waiting });
         }
         for position in out_of_order {
             let place = Some(convert::position(*position));

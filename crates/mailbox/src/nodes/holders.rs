@@ -4,7 +4,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -25,15 +24,31 @@ use waystation_platform::time;
 /// Maximum number of holders that are taken from the answer of a federated cluster.
 pub const MAX_HOLDERS: usize = 256;
 
+/// What is known about nodes that have run without their data.
+#[derive(Debug, Default)]
+pub struct Losses {
+    /// The nodes that may have lost blobs which could still come back, with a volume or from a backup.
+    pub nodes: BTreeSet<NodeId>,
+    /// Whether this node has lately run with another store. The cursors of sessions may then have passed its blobs.
+    pub has_returned: bool,
+}
+
 impl Nodes {
     /// Sets the *expected* nodes: all nodes whose disks may have blobs, whether they are live or not.
     pub fn expect(&self, nodes: BTreeSet<NodeId>) {
         *self.expected.lock() = nodes;
     }
 
-    /// Sets whether some node may have lost blobs that could still come back, with its volume or from a backup.
-    pub fn set_loss(&self, has_loss: bool) {
-        self.has_loss.store(has_loss, Ordering::Relaxed);
+    pub fn set_losses(&self, losses: Losses) {
+        let has_returned = losses.has_returned;
+        if !std::mem::replace(&mut *self.losses.lock(), losses).has_returned && has_returned {
+            self.look_up_for_all();
+        }
+    }
+
+    /// Returns the stores that answer, but may lack blobs which could still come back.
+    pub fn lost_stores(&self) -> Vec<StoreId> {
+        self.losses.lock().nodes.iter().map(StoreId::from).collect()
     }
 
     /// Returns the expected nodes that are not live.
@@ -53,7 +68,7 @@ impl Nodes {
     /// Whether a blob that no store has is known to be gone. A node that has come back without its data answers, but
     /// its answer proves nothing until the operator has dismissed the loss.
     pub fn sees_all_blobs(&self) -> bool {
-        self.sees_all_stores() && !self.has_loss.load(Ordering::Relaxed)
+        self.sees_all_stores() && self.losses.lock().nodes.is_empty()
     }
 
     /// Whether a store has a live node, or is down and may return with its blobs.

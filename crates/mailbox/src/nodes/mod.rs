@@ -55,7 +55,7 @@ use callers::Reads;
 pub use client::{AckResult, CLUSTER_TIMEOUT, Confirmed, NODE_TIMEOUT, ack, ack_result};
 use clocks::Readings;
 pub use clocks::{ClockOffset, Reading};
-pub use holders::MAX_HOLDERS;
+pub use holders::{Losses, MAX_HOLDERS};
 use lookups::Lookups;
 use page_sizes::PageSizes;
 pub use page_sizes::{MIN_PAGE_BYTES, PAGE_TIME};
@@ -74,7 +74,7 @@ pub struct Nodes {
     has_void_listings: AtomicBool,
     /// All nodes whose disks may have blobs, whether they are live or not.
     expected: Mutex<BTreeSet<NodeId>>,
-    has_loss: AtomicBool,
+    losses: Mutex<Losses>,
     /// Permits for the bytes of attached blobs that wait for a look-up.
     attaching: Arc<Semaphore>,
     /// The number of view changes so far.
@@ -98,7 +98,7 @@ impl Nodes {
             callers: Subscriptions::new(),
             has_void_listings: AtomicBool::new(false),
             expected: Mutex::default(),
-            has_loss: AtomicBool::new(false),
+            losses: Mutex::default(),
             attaching: Arc::new(Semaphore::new(blobs::MAX_ATTACHING_BYTES)),
             views: AtomicU64::default(),
             lookups: Lookups::default(),

@@ -60,6 +60,8 @@ struct Cursor {
     has_more: bool,
     /// Whether blobs have moved to the holder since it was last read.
     is_target: bool,
+    /// Whether the next read begins at the front. A page that is being delivered would undo an immediate reset.
+    rewinds: bool,
 }
 
 /// Another store with blobs of the session's mailboxes.
@@ -182,6 +184,13 @@ impl DeliveryState {
         }
     }
 
+    /// Has a holder read from the front, because any of its blobs may sort before the cursor.
+    pub fn rewind(&mut self, kind: MailboxKind, holder: Holder) {
+        if let Some(cursor) = self.cursor_mut(kind, holder) {
+            cursor.rewinds = true;
+        }
+    }
+
     /// Takes the arrivals that sort before their holder's cursor, in order; later pages contain the others.
     /// Arrivals at a node that waits for its retry are kept until then.
     pub fn take_out_of_order(&mut self, kind: MailboxKind) -> Vec<(Holder, BlobPosition)> {
@@ -224,6 +233,9 @@ impl DeliveryState {
         let due = ready.map(|(holder, of)| (holder, &mut of[kind as usize])).filter(|(_, cursor)| is_due(cursor));
         let take = |(holder, cursor): (Holder, &mut Cursor)| {
             (cursor.has_more, cursor.is_target) = (false, false);
+            if std::mem::take(&mut cursor.rewinds) {
+                cursor.position = None;
+            }
             holder
         };
         due.map(take).collect()

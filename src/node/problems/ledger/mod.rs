@@ -284,15 +284,24 @@ impl Ledger {
         serving.map(|(key, _)| key.node.clone()).chain(self.lost_nodes(live, now).into_keys()).collect()
     }
 
-    /// Whether there is a loss that no operator has dismissed, or a node has come back and is not yet known to have
-    /// brought its data.
-    pub fn may_have_loss(&self, live: &Live) -> bool {
-        self.entries.iter().filter(|(key, _)| !is_live(key, live)).any(|(key, entry)| match live.get(&key.node) {
-            Some(successor) => {
-                entry.state <= State::Loss && verdict(key, entry, successor).is_some_and(|state| state <= State::Loss)
-            }
+    /// The nodes with a loss that no operator has dismissed, and those that have come back and are not yet known to have
+    /// brought their data.
+    pub fn nodes_in_doubt(&self, live: &Live) -> BTreeSet<NodeId> {
+        let ended = self.entries.iter().filter(|(key, entry)| !is_live(key, live) && entry.state <= State::Loss);
+        let in_doubt = ended.filter(|(key, entry)| match live.get(&key.node) {
+            Some(successor) => verdict(key, entry, successor).is_some_and(|state| state <= State::Loss),
             None => entry.state == State::Loss,
-        })
+        });
+        in_doubt.map(|(key, _)| key.node.clone()).collect()
+    }
+
+    /// Whether a node has begun its live run within the last hour, after a run with another store.
+    pub fn has_returned(&self, node: &NodeId, live: &Live, now: Millis) -> bool {
+        let Some(LiveRun { run, report: StoreReport::Stated(statement), .. }) = live.get(node) else { return false };
+        let is_between = |key: &Key| key.topic == Topic::Run && statement.previous_run < key.at && key.at < *run;
+        (statement.previous_run > 0 || statement.origin == Origin::Restored)
+            && now.since(Millis(*run)) < DEAD_MEMORY
+            && self.entries.keys().any(|key| key.node == *node && is_between(key))
     }
 
     /// The losses that no operator has dismissed, by topic and node, each with the time at which it was last found.
