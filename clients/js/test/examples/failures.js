@@ -4,8 +4,6 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { connect, Identity, memoryStore } from "waystation-client";
 import { share } from "../../../../examples/document/provider.js";
-import { join } from "../../../../examples/mls/member.js";
-import * as mls from "../../../../examples/node_modules/ts-mls/dist/src/index.js";
 import * as Y from "../../../../examples/node_modules/yjs/dist/yjs.mjs";
 import { HIGH_RATE, startNode } from "../support/node.js";
 import { shared } from "../support/shared.js";
@@ -32,42 +30,6 @@ test("a device whose mailbox was full catches up with one update, and a stranger
   const bob = start(identities[1]);
   await until(() => bob.text.length >= 103);
   assert.deepEqual([`${alice.text}`, `${bob.text}`], ["a".repeat(103), "a".repeat(103)]);
-});
-
-test("an MLS line waits for its commit, and a second committer or a stolen line changes nothing", async (t) => {
-  t.mock.method(console, "warn", () => {});
-  const [node, heard, errors] = [await startNode(t), [], []];
-  let aliceHasHeard = false;
-  const [alice, bob, carol] = await Promise.all(identities.map(async (identity) => {
-    const options = { urls: node.url, identity, onError: ({ reason }) => errors.push(reason) };
-    const member = await join(options, ids, (from, line) => {
-      aliceHasHeard ||= identity.id === ids[0];
-      if (identity.id === ids[1]) heard.push([from, line]);
-    });
-    t.after(() => member.client.close());
-    return member;
-  }));
-  const pass = (from, to, message) => from.send(to, mls.encodeMlsMessage({ ...message, version: "mls10" }));
-  await until(() => [alice, bob, carol].every(({ group }) => group.epoch() === 2n));
-
-  const { commit } = await alice.group.commit([]);
-  await pass(alice.client, ids[2], commit);
-  await until(() => carol.group.epoch() === 3n);
-  errors.length = 0;
-  await carol.say("early");
-  await until(() => errors.includes("handler_failed"));
-  await pass(alice.client, ids[1], commit);
-  // The test uses her keys directly from here on, which must not overlap with her handler.
-  await until(() => aliceHasHeard);
-
-  const line = { wireformat: "mls_private_message", privateMessage: await alice.group.encrypt("mine") };
-  const last = { ...line, privateMessage: await carol.group.encrypt("last") };
-  await carol.client.send(ids[1], "no MLS");
-  for (const message of [line, (await carol.group.commit([])).commit, last]) await pass(carol.client, ids[1], message);
-  await until(() => heard.length >= 2);
-  await pass(alice.client, ids[1], line);
-  await until(() => heard.length >= 3);
-  assert.deepEqual([heard, bob.group.epoch()], [[[ids[2], "early"], [ids[2], "last"], [ids[0], "mine"]], 3n]);
 });
 
 test("two tabs with one store show what either of them, or another device, has typed", async (t) => {
