@@ -6,6 +6,7 @@ import { buffer } from "node:stream/consumers";
 import { test } from "node:test";
 import { Identity, memoryStore } from "waystation-client";
 import WebSocket from "ws";
+import { skipper } from "./support/clock.js";
 import { startNode } from "./support/node.js";
 import { startProxy } from "./support/proxy.js";
 import { until } from "./support/until.js";
@@ -13,14 +14,6 @@ import { countBlobs, startPair, startReader, startUser, untilEmpty } from "./sup
 
 const CHUNK = 262_144;
 const FILE = randomBytes(2 * CHUNK + 7);
-
-/** Returns a function that lets half a minute pass, once the first `unavailable` has been noted. */
-function skipper(t) {
-  const now = performance.now.bind(performance);
-  let skippedMs = 0;
-  t.mock.method(performance, "now", () => now() + skippedMs);
-  return (reason) => reason === "unavailable" && setImmediate(() => (skippedMs = 30_000));
-}
 
 /** Like a ratchet, this cipher decrypts each message only once. */
 function forgetfulCipher() {

@@ -50,6 +50,7 @@ export class Attachments {
   #closed?: WaystationError;
 
   constructor(
+    private readonly ownId: string,
     private readonly channel: Channel,
     private readonly releases: Releases,
     private readonly outbox: Outbox,
@@ -185,7 +186,7 @@ export class Attachments {
       throw invalid("an upload with this resumeKey is running");
     }
     const progressed = (sent: number): void => notify(options.onProgress, { sent, total: source.size }, this.report);
-    const plan = { source, description, recipients, resumeKey, expiresAt, progressed };
+    const plan = { owner: this.ownId, source, description, recipients, resumeKey, expiresAt, progressed };
     const upload = new Upload(plan, task, this.channel, this.releases, this.records);
     this.#uploads.set(task, upload);
     return upload;

@@ -11,10 +11,11 @@ import { promisify } from "node:util";
 import * as current from "waystation-client";
 import { fileStore } from "waystation-client/node";
 import { DAY_MS } from "../../dist/time.js";
+import { skipper } from "../support/clock.js";
 import { newDirectory, startNode } from "../support/node.js";
 import { startDead, startScripted, startWithFeatures } from "../support/scripted.js";
 import { until } from "../support/until.js";
-import { chunkPoster, numbers, startReader, startUser, untilEmpty } from "../support/user.js";
+import { chunkPoster, numbers, startPair, startReader, startUser, untilEmpty } from "../support/user.js";
 
 const FIRST_FEATURES = ["answers", "raw"];
 
@@ -72,6 +73,16 @@ for (const [name, binary] of [["released", WAYSTATION_RELEASED], ["new", BINARY]
       assert.deepEqual(users.flatMap(({ errors }) => errors), []);
     });
   }
+}
+
+if (binaryHasAttachments) {
+  test("a file whose first chunk has died with its node starts over, though released nodes do not count", async (t) => {
+    const [nodes, file] = [await startPair(t, {}, WAYSTATION_RELEASED), randomBytes(600_000)];
+    const [alice, bob] = [startUser(t, nodes), startReader(t, nodes[1])];
+    const onProgress = ({ sent }) => sent > 0 && nodes[0].signal("SIGKILL");
+    await alice.sendAttachment([bob.id], new Blob([file]), { onProgress, onWaiting: skipper(t) });
+    assert.deepEqual(await buffer((await bob.received(1))[0].attachment.stream()), file);
+  });
 }
 
 /** The commands of a binary, with a key of their own. */

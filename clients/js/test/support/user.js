@@ -32,9 +32,9 @@ export function startReader(t, nodes, options) {
 }
 
 /** Starts two nodes, and resolves when a client at either gets a complete backlog that has a blob of the other. */
-export async function startPair(t, settings = {}) {
-  const first = await startNode(t, settings);
-  const nodes = [first, await startNode(t, { ...settings, RELAY_CLUSTER_SEEDS: first.gossip })];
+export async function startPair(t, settings = {}, binary = undefined) {
+  const first = await startNode(t, settings, binary);
+  const nodes = [first, await startNode(t, { ...settings, RELAY_CLUSTER_SEEDS: first.gossip }, binary)];
   for (const [from, to] of [nodes, nodes.toReversed()]) {
     const identity = current.Identity.generate();
     await leave(from, identity, [identity, "The nodes know each other."]);
