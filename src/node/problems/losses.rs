@@ -17,7 +17,7 @@ use crate::node::stores::Stores;
 use waystation_cluster::membership::Membership;
 use waystation_config::Config;
 use waystation_domain::clock::Millis;
-use waystation_domain::ids::NodeId;
+use waystation_domain::ids::{Generation, NodeId, NodeRun};
 use waystation_edge::admin::{DismissError, Dismissals, Dismissed};
 use waystation_mailbox::{Losses, MailboxService};
 use waystation_observe::log_limiter;
@@ -185,9 +185,7 @@ impl LossReport {
 
     /// Publishes the ledger to the list of problems, the other nodes, the disk and the mailbox service.
     async fn publish(&mut self, live: &Live) -> io::Result<()> {
-        let has_returned = self.ledger.has_returned(&self.membership.me().node, live, time::now());
-        let losses = Losses { nodes: self.ledger.nodes_in_doubt(live), has_returned };
-        self.mailbox.expect_nodes(self.ledger.nodes_with_data(live, time::now()), losses);
+        self.mailbox.expect_nodes(self.ledger.nodes_with_data(live, time::now()), self.losses(live, time::now()));
         let mut text = self.own_statement().map(Statement::heading).unwrap_or_default();
         if self.joining.has_ended() {
             self.report(live, time::now());
@@ -208,6 +206,16 @@ impl LossReport {
         }
         self.forget_dismissed().await;
         saved
+    }
+
+    fn losses(&self, live: &Live, now: Millis) -> Losses {
+        let me = &self.membership.me().node;
+        let mut nodes = self.ledger.nodes_in_doubt(live);
+        if self.ledger.awaits_own_past(me, &self.membership.own_runs(), live, now) {
+            nodes.insert(me.clone());
+        }
+        let runs = live.iter().map(|(node, live)| NodeRun { node: node.clone(), generation: Generation(live.run) });
+        Losses { nodes, runs: runs.collect(), has_returned: self.ledger.has_returned(me, live, now) }
     }
 
     fn report(&mut self, live: &Live, now: Millis) {

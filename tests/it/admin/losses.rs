@@ -156,6 +156,17 @@ async fn a_node_that_returns_empty_is_listed_until_it_is_dismissed_though_the_ot
 }
 
 #[tokio::test]
+async fn no_node_calls_a_file_gone_in_the_first_moments_of_a_loss() {
+    let [other, mut wiped] = Machine::cluster().await;
+    wiped.store_blob("m").await;
+    wiped.end(Process::sigkill).await;
+    wiped.wipe();
+    wiped.start().await;
+    let (at_wiped, at_other) = tokio::join!(wiped.answers(), other.answers());
+    assert_eq!([at_wiped, at_other].concat(), ["unavailable"; 4]);
+}
+
+#[tokio::test]
 async fn a_volume_that_returns_delivers_what_sessions_have_missed_and_not_what_they_have_acknowledged() {
     let [other, mut node] = Machine::cluster().await;
     let store = async |node: &Machine, to, message: &str| {

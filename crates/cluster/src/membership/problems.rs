@@ -148,6 +148,15 @@ impl Membership {
         described.collect()
     }
 
+    /// The generations of all runs of this node with a store of their own that gossip remembers.
+    #[must_use]
+    pub fn own_runs(&self) -> Vec<u64> {
+        let roster = self.shared.roster.borrow();
+        let live = roster.live.iter().filter(|(_, state)| had_blobs(state).is_some()).map(|(id, _)| id);
+        let own = live.chain(roster.had_blobs.keys()).filter(|id| *id.node_id == *self.shared.me.node.as_str());
+        own.map(|id| id.generation_id).collect()
+    }
+
     /// Whether the seeds lead to other addresses, and yet no other node is in the view.
     #[must_use]
     pub fn misses_its_seeds(&self) -> bool {

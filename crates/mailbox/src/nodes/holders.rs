@@ -29,6 +29,8 @@ pub const MAX_HOLDERS: usize = 256;
 pub struct Losses {
     /// The nodes that may have lost blobs which could still come back, with a volume or from a backup.
     pub nodes: BTreeSet<NodeId>,
+    /// The live runs that were considered. Any other may have come without its data.
+    pub runs: BTreeSet<NodeRun>,
     /// Whether this node has lately run with another store. The cursors of sessions may then have passed its blobs.
     pub has_returned: bool,
 }
@@ -68,7 +70,10 @@ impl Nodes {
     /// Whether a blob that no store has is known to be gone. A node that has come back without its data answers, but
     /// its answer proves nothing until the operator has dismissed the loss.
     pub fn sees_all_blobs(&self) -> bool {
-        self.sees_all_stores() && self.losses.lock().nodes.is_empty()
+        let (view, losses) = (self.context.cluster.nodes(), self.losses.lock());
+        let is_known = |run: &NodeRun| losses.runs.is_empty() || losses.runs.contains(run);
+        let are_known = view.members.values().all(|member| is_known(&member.run));
+        are_known && losses.nodes.is_empty() && self.sees_all_stores()
     }
 
     /// Whether a store has a live node, or is down and may return with its blobs.

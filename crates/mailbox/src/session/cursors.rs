@@ -184,8 +184,10 @@ impl DeliveryState {
         }
     }
 
-    /// Has a holder read from the front, because any of its blobs may sort before the cursor.
+    /// Has a holder read from the front, because any of its blobs may sort before the cursor. Those that it
+    /// still has although they were acknowledged must not be skipped as repeats, or nothing would delete them.
     pub fn rewind(&mut self, kind: MailboxKind, holder: Holder) {
+        self.sent.forget_acknowledged(holder);
         if let Some(cursor) = self.cursor_mut(kind, holder) {
             cursor.rewinds = true;
         }

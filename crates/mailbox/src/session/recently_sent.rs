@@ -54,6 +54,11 @@ impl RecentlySent {
         self.push(kind, id, holder, false);
     }
 
+    /// Forgets the acknowledged copies of a holder that may have missed their acknowledgments.
+    pub fn forget_acknowledged(&mut self, holder: Holder) {
+        self.ring.retain(|copy| copy.holder != holder || !copy.acknowledged);
+    }
+
     /// Returns the holders that are known to have copies of a message.
     pub fn holders_of(&self, kind: MailboxKind, message: MessageKey) -> impl Iterator<Item = Holder> {
         self.ring.iter().filter(move |copy| copy.kind == kind && copy.id.message() == message).map(|copy| copy.holder)

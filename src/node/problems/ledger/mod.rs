@@ -27,6 +27,9 @@ use waystation_domain::ids::NodeId;
 /// The most entries in a ledger. Entries that report no problem are dropped first, beginning with the oldest.
 const MAX_ENTRIES: usize = 1024;
 
+/// How long a starting node expects the others to tell it about its last run. They may know nothing themselves.
+const NEWS_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// The store id of a run that kept its data in memory, or made no statement.
 const UNKNOWN_STORE: u64 = 0;
 
@@ -293,6 +296,17 @@ impl Ledger {
             None => entry.state == State::Loss,
         });
         in_doubt.map(|(key, _)| key.node.clone()).collect()
+    }
+
+    /// Whether a node has just started, and one of its `runs` that gossip remembers has had another store. It learns
+    /// only from the ledgers of the others what has become of that run's data.
+    pub fn awaits_own_past(&self, node: &NodeId, runs: &[u64], live: &Live, now: Millis) -> bool {
+        let Some(LiveRun { run, report: StoreReport::Stated(statement), .. }) = live.get(node) else { return false };
+        let has_entry = |at| self.entries.contains_key(&Key { node: node.clone(), topic: Topic::Run, at });
+        let last = runs.iter().copied().filter(|at| (statement.previous_run + 1..*run).contains(at)).max();
+        statement.store != UNKNOWN_STORE
+            && now.since(Millis(*run)) < NEWS_TIMEOUT
+            && last.is_some_and(|at| !has_entry(at))
     }
 
     /// Whether a node has begun its live run within the last hour, after a run with another store.

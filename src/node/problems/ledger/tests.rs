@@ -258,3 +258,15 @@ fn lines_and_words_of_later_releases_are_skipped() {
     assert_eq!(ledger.to_file("heading"), "heading\nc run 2 1 loss 1\n");
     assert_eq!([None, Some("")].map(StoreReport::read), [StoreReport::EarlierRelease, StoreReport::NotYet]);
 }
+
+#[test]
+fn a_node_with_another_store_doubts_itself_until_it_has_heard_of_its_last_run() {
+    let (mut own, other) = (Observer::of(&[empty(20)]), Observer::of(&[empty(FIRST), empty(20)]));
+    let awaits = |of: &Observer, runs: &[u64], now| of.ledger.awaits_own_past(&node(), runs, &of.live, Millis(now));
+    assert!(awaits(&own, &[FIRST, 20], 21) && own.ledger.nodes_in_doubt(&own.live).is_empty());
+    assert!(!awaits(&own, &[20], 21) && !awaits(&own, &[FIRST, 20], NOW.0));
+    assert!(!awaits(&Observer::of(&[after(FIRST, 20)]), &[FIRST, 20], 21));
+    own.returns_to(&other);
+    assert!(!awaits(&own, &[FIRST, 20], 21));
+    assert_eq!(own.ledger.nodes_in_doubt(&own.live), [node()].into());
+}

@@ -78,3 +78,21 @@ fn a_mailbox_is_read_from_its_start_after_too_many_out_of_order_blobs() {
     (0..=MAX_OUT_OF_ORDER as u64).for_each(|stamp| state.add_out_of_order(kind, Holder::Here, position(stamp)));
     assert_eq!(state.cursor(kind, Holder::Here), None);
 }
+
+#[test]
+fn a_rewound_holder_is_read_from_its_start_and_only_unacknowledged_blobs_count_as_repeats() {
+    let (mut state, kind, holder) = (DeliveryState::default(), MailboxKind::Blobs, Holder::Here);
+    let [acknowledged, waiting] = [1, 2].map(position);
+    for sent in [acknowledged, waiting] {
+        state.record_sent(kind, sent.id, holder);
+    }
+    state.acknowledge(kind, acknowledged.id.message());
+    state.add_holder(None, kind);
+    state.rewind(kind, holder);
+    // A page that was read before the rewind is still being delivered.
+    state.advance(kind, holder, waiting);
+    state.take_holders(kind);
+    assert_eq!(state.cursor(kind, holder), None);
+    let results = [acknowledged, waiting].map(|blob| state.check(kind, blob.id, holder, &[]));
+    assert_eq!(results, [DedupResult::New, DedupResult::Repeat]);
+}
