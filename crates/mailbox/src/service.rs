@@ -177,8 +177,8 @@ impl MailboxService {
         self.inner.connections.post(post).await
     }
 
-    /// Sets the nodes on whose disks blobs may be, and those that have lost some. While one of the first is not live, or
-    /// there is a loss, no backlog counts as complete and no attachment as gone.
+    /// Sets the nodes on whose disks blobs may be, and those that have lost some. While one of the first is not live,
+    /// or there is a loss, no backlog counts as complete and no attachment as gone.
     pub fn expect_nodes(&self, nodes: BTreeSet<NodeId>, losses: crate::Losses) {
         self.inner.parts.nodes.expect(nodes);
         self.inner.parts.nodes.set_losses(losses);

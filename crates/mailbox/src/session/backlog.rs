@@ -68,8 +68,8 @@ impl Backlog {
         is_due
     }
 
-    /// Returns why blobs may be missing. `Unavailable` takes precedence, because it tells the client that more blobs may
-    /// still arrive.
+    /// Returns why blobs may be missing. `Unavailable` takes precedence, because it tells the client that more blobs
+    /// may still arrive.
     pub fn gap(&self) -> Option<Reason> {
         self.is_unavailable.then_some(Reason::Unavailable).or(self.has_too_large.then_some(Reason::TooLarge))
     }

@@ -287,8 +287,8 @@ impl Ledger {
         serving.map(|(key, _)| key.node.clone()).chain(self.lost_nodes(live, now).into_keys()).collect()
     }
 
-    /// The nodes with a loss that no operator has dismissed, and those that have come back and are not yet known to have
-    /// brought their data.
+    /// The nodes with a loss that no operator has dismissed, and those that have come back and are not yet known to
+    /// have brought their data.
     pub fn nodes_in_doubt(&self, live: &Live) -> BTreeSet<NodeId> {
         let ended = self.entries.iter().filter(|(key, entry)| !is_live(key, live) && entry.state <= State::Loss);
         let in_doubt = ended.filter(|(key, entry)| match live.get(&key.node) {
