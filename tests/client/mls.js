@@ -4,6 +4,7 @@ import { indexedDbStore, memoryStore } from "../../clients/js/dist/index.js";
 import * as keys from "../../examples/mls/keys.js";
 import { openMember } from "../../examples/mls/member.js";
 import { stateIn } from "../../examples/mls/state.js";
+import { decodeRatchetTree, encodeRatchetTree } from "../../examples/node_modules/ts-mls/dist/src/ratchetTree.js";
 import { identityOf, readNote, saveNote } from "./device.js";
 
 /** @param {string} name @param {string} relay @param {string} url The group's server. */
@@ -23,6 +24,11 @@ export function start(name, relay, url) {
 
   /** Writes into the log what the example itself would not. @param {number} position @param {object} entry */
   const offer = (position, entry) => fetch(url, { method: "POST", headers, body: JSON.stringify({ position, entry }) });
+
+  async function readLog() {
+    const response = await fetch(url, { method: "POST", headers, body: JSON.stringify({ position: 0 }) });
+    return /** @type {import("../../examples/mls/server.js").Log} */ (await response.json()).entries;
+  }
 
   /** @param {import("../../examples/mls/state.js").State} state */
   function groupOf({ group }) {
@@ -70,15 +76,24 @@ export function start(name, relay, url) {
     publishForgery: (id) =>
       inTurn(async ({ position }) => offer(position, { message: await forgePackage(id), signatureKey: "another" })),
 
+    /** Opens its welcome with a tree in which each parent has this list. @param {number[]} unmergedLeaves */
+    joinAltered: (unmergedLeaves) =>
+      inTurn(async ({ keyPackage }) => {
+        const entry = (await readLog()).find(({ added }) => added === identity.id);
+        const [tree] = decodeRatchetTree(Uint8Array.from(atob(entry?.tree ?? ""), (it) => it.charCodeAt(0)), 0) ?? [];
+        if (!tree || !keyPackage) throw new Error(`no welcome waits for ${name}`);
+        for (const node of tree) if (node?.nodeType === "parent") node.parent.unmergedLeaves = unmergedLeaves;
+        const altered = btoa(String.fromCharCode(...encodeRatchetTree(tree)));
+        await keys.join(undefined, keyPackage, { ...entry, tree: altered }, () => true);
+      }),
+
     /** What a thief reads with a copy of the store: of these lines, and through the welcomes and commits in the log. */
     async stolen(/** @type {[from: string, message: string][]} */ lines) {
       const copy = memoryStore();
       for (const [key, value] of await store.list("")) await copy.put(key, value);
       const { group, offer, keyPackage } = await stateIn(copy, identity.id).inTurn(async (state) => state);
-      const response = await fetch(url, { method: "POST", headers, body: JSON.stringify({ position: 0 }) });
-      const { entries } = /** @type {import("../../examples/mls/server.js").Log} */ (await response.json());
       const groups = [group, offer?.changes.group];
-      for (const entry of entries) {
+      for (const entry of await readLog()) {
         const steps = groups.map((group) => group && keys.apply(group, entry.from, entry.message, () => true));
         steps.push(keyPackage && keys.join(undefined, keyPackage, entry, () => true));
         groups.push(...(await successes(steps)));

@@ -304,7 +304,7 @@ def test_a_line_that_another_sender_forwards_is_dropped_and_does_not_use_up_its_
     carol.hears("last", "mine")
 
 
-def test_members_join_a_tree_with_several_unmerged_leaves(group, members):
+def test_members_join_a_tree_with_several_unmerged_leaves_unless_it_was_altered(group, members):
     """Without tree.js, ts-mls refuses the tree that Grace gets."""
     alice, bob, carol = members
     others = [Tab(group, name) for name in ("Dave", "Erin", "Frank", "Grace")]
@@ -316,5 +316,9 @@ def test_members_join_a_tree_with_several_unmerged_leaves(group, members):
     alice.call("add", frank.id)
     erin.call("rotate")
     alice.call("add", grace.id)
+    # The second tree passes the check of tree.js, so ts-mls must find that its hashes are wrong.
+    for unmerged_leaves, reason in (([99], "wrong unmerged leaf"), ([], r"Unable to verify \w+ hash")):
+        with pytest.raises(Error, match=reason):
+            grace.call("joinAltered", unmerged_leaves)
     carol.reload()
     agreed_epoch(alice, carol, *others)

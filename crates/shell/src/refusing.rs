@@ -180,7 +180,9 @@ pub(crate) mod tests {
         assert!(refusing.shortfalls().all(|text| text.contains("not refused")) && refusing.shortfalls().count() == 1);
 
         assert!(refusing.deal_with(&mut inbox, blob, senders[MAX_PENDING]));
-        assert!(!refusing.is_settled());
+        refusing.answered(&mut inbox, blob, senders[MAX_PENDING], Some(explain("unavailable")));
+        assert!(refusing.deal_with(&mut inbox, blob, senders[MAX_PENDING]));
+        assert!(!refusing.is_settled(), "a node that was away for a moment has ended all refusals");
         refusing.answered(&mut inbox, blob, senders[MAX_PENDING], Some(explain("too_many_refused")));
         assert!(refusing.deal_with(&mut inbox, blob, senders[MAX_PENDING + 1]));
         assert!(refusing.is_settled(), "a sender was refused although the list is full");

@@ -130,6 +130,22 @@ async fn saved_chunks_stay_until_their_file_is_whole_withdrawn_discarded_or_aban
 }
 
 #[tokio::test]
+async fn saved_chunks_are_neither_discarded_nor_abandoned_while_a_node_is_away() {
+    let nodes = TestNode::cluster(2, &[]).await;
+    let proxy = TcpProxy::start(&[nodes[0].public]).await;
+    let shell = Shell::new(proxy.address).await;
+    shell.random_file("photo", 3_000_000);
+    let _sender = start_stalled_upload(&nodes[0], &proxy, &shell).await;
+    let save = format!("waystation receive --key bob.key --output inbox --url ws://{}", nodes[0].public);
+    shell.fails(&save, 75, "is incomplete").await;
+    shell.succeeds("touch -d '31 days ago' inbox/.*.part").await;
+    nodes[0].block(&nodes[1]);
+    nodes[0].view_is(1).await;
+    shell.fails(&format!("{save} --discard incomplete"), 75, "").await;
+    shell.succeeds("test -s inbox/.*.part").await;
+}
+
+#[tokio::test]
 async fn a_sender_gives_up_when_the_relay_stays_away() {
     let (node, proxy, shell, _) = behind_proxy().await;
     proxy.stall_after(1_200_000);
