@@ -22,8 +22,9 @@ use waystation_security::subject::Subject;
 #[derive(Clone)]
 pub struct ClientConnection {
     address: SocketAddr,
-    /// Counts the connection in the metrics, and holds its permit and its load.
-    counted: Arc<(Counted, Mutex<Permit>, Mutex<Load>)>,
+    /// Holds the connection's permit and its load, and counts it in the metrics. The permit is dropped first, so its
+    /// place is free by the time that the metrics say so.
+    counted: Arc<(Mutex<Permit>, Mutex<Load>, Counted)>,
     /// The client's own permit, if a proxy has named one client for the whole connection, and that is no proxy itself.
     client_permit: Option<Arc<Permit>>,
 }
@@ -31,7 +32,7 @@ pub struct ClientConnection {
 impl ClientConnection {
     pub(super) fn new(address: SocketAddr, permit: Permit, metrics: &Metrics) -> Self {
         let counted = Counted::new(&metrics.edge.connections);
-        Self { address, counted: Arc::new((counted, Mutex::new(permit), Mutex::default())), client_permit: None }
+        Self { address, counted: Arc::new((Mutex::new(permit), Mutex::default(), counted)), client_permit: None }
     }
 
     /// Returns the same connection with the address of the client that a trusted proxy has named, and its permit.
@@ -41,13 +42,13 @@ impl ClientConnection {
 
     /// Stops counting the connection for its address, because it counts for a subject.
     pub(super) fn leave_address(&mut self) {
-        self.counted.1.lock().keep_only(&Connections::All);
+        self.counted.0.lock().keep_only(&Connections::All);
         self.client_permit.take();
     }
 
     /// Counts a request that has to wait for the throttle, and returns the connection's load.
     pub(super) fn add_load(&self, cost: f32, now: Instant) -> f32 {
-        self.counted.2.lock().add(cost, now)
+        self.counted.1.lock().add(cost, now)
     }
 
     /// Returns the other end of the TCP connection: a client, or a proxy.
