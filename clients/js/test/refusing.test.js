@@ -16,6 +16,7 @@ test("a refused subject is answered as usual, and reaches the mailbox with no ke
   const [alice, stranger, otherKey] = [await start("alice"), await start("stranger"), await start("stranger")];
   await stranger.send(identity.id, "spam");
   const bob = await start("bob", { identity, isBlocked: (sender) => sender === stranger.id && "refuse" });
+  await bob.caughtUp();
   const [entry] = await until(async () => (await bob.refusedSenders()).length > 0 && bob.refusedSenders());
   assert.deepEqual([entry.sender, entry.isMuted], [stranger.id, false]);
 
@@ -63,5 +64,7 @@ test("a flood of new keys is deleted, but causes only ten refusals a minute", as
   const now = performance.now.bind(performance);
   t.mock.method(performance, "now", () => now() + 60_000);
   await strangers[11].send(identity.id, "more spam");
-  await until(async () => (await refused()).includes(strangers[11].id));
+  // Polling the list would use up the rate that the refusal needs.
+  await untilEmpty(node, identity);
+  assert.deepEqual((await refused()).slice(10), [strangers[11].id]);
 });
