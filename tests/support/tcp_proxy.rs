@@ -138,7 +138,7 @@ async fn forward(
     mut state: watch::Receiver<State>,
     connections: Arc<Mutex<Connections>>,
 ) {
-    let State { mut targets, cuts, .. } = state.borrow().clone();
+    let State { mut targets, cuts, byte_time, .. } = state.borrow().clone();
     let first = number.checked_rem(targets.len()).unwrap_or_default();
     targets.rotate_left(first);
     {
@@ -149,8 +149,18 @@ async fn forward(
     let watched = state.clone();
     let copying = async {
         if let Some(mut node) = connect(&targets).await {
-            let ((from_client, to_client), (from_node, to_node)) = (client.split(), node.split());
-            tokio::try_join!(copy(from_client, to_node, watched.clone()), copy(from_node, to_client, watched)).ok();
+            let ((from_client, to_client), (mut from_node, to_node)) = (client.split(), node.split());
+            let down = async {
+                if byte_time.is_zero() {
+                    return copy(from_node, to_client, watched.clone()).await;
+                }
+                // A slow line has a queue. A socket that is only read slowly may keep its window shut until 160 kB
+                // have been read, and the node would take that for a client that has stopped.
+                let (mut queue, queued) = tokio::io::duplex(1 << 20);
+                let queuing = async { tokio::io::copy(&mut from_node, &mut queue).await.and(queue.shutdown().await) };
+                tokio::try_join!(queuing, copy(queued, to_client, watched.clone())).map(drop)
+            };
+            tokio::try_join!(copy(from_client, to_node, watched.clone()), down).ok();
         }
     };
     tokio::select! {
