@@ -68,6 +68,11 @@ impl Cluster for Service {
         let from = caller(&request);
         let request = request.into_inner();
         let from = self.check(from, request.hello.as_ref())?;
+        // A caller that has not noticed a restart would take this run's empty page for the answer of the earlier one,
+        // whose store may be missing now.
+        if ![0, self.inner.settings.me.generation.0].contains(&request.generation) {
+            return Err(Status::unavailable("another run answers at that address"));
+        }
         let permit = self.inner.pull_permits.take(&from.node).await;
         let page = self.mailboxes()?.pull(None, request).await.map_err(Status::internal)?;
         let counted = Counted::many(&self.inner.metrics.transit.page_bytes, page.encoded_len());
@@ -199,6 +204,19 @@ mod tests {
             assert!(tokio::time::timeout(Duration::from_secs(30), linked).await.is_ok(), "the node is refused");
             other.follow(&View::assemble(member, []).0);
             links.follow(&View::assemble(me.clone(), []).0);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_page_is_not_read_from_a_later_run_at_the_same_address() {
+        let ((links, me), (_other, later)) = (start("a", 1).await, start("b", 2).await);
+        let earlier =
+            Member::new(NodeRun { generation: Generation(1), ..later.run.clone() }, later.gossip, later.info.clone());
+        // The right run gets as far as its mailboxes, which this test does not start.
+        for (member, reason) in [(earlier, "another run"), (later, "is starting")] {
+            links.follow(&View::assemble(me.clone(), [member.clone()]).0);
+            let error = links.pull(&member.run, PullRequest::default(), Duration::from_secs(30)).await.unwrap_err();
+            assert!(error.to_string().contains(reason), "{error}");
         }
     }
 }

@@ -176,12 +176,12 @@ impl Links {
         stream::iter([first_batch(hello)]).chain(batches)
     }
 
-    /// Reads a page of a mailbox from this run of a node. This function fills in the request's `hello`.
+    /// Reads a page of a mailbox from this run of a node. This function fills in `hello` and `generation`.
     ///
     /// # Errors
     /// [`AskError`], after `timeout` at the latest.
     pub async fn pull(&self, to: &NodeRun, mut request: PullRequest, timeout: Duration) -> Result<PullPage, AskError> {
-        request.hello = Some(hello(&self.inner));
+        (request.hello, request.generation) = (Some(hello(&self.inner)), to.generation.0);
         self.call(to, PULL, request, timeout).await
     }
 
