@@ -105,6 +105,30 @@ async fn the_blobs_behind_a_partition_follow_when_it_heals() {
     assert_eq!(catch_up(&mut recipient).await, (vec![], "unavailable".to_owned()));
 }
 
+#[tokio::test]
+async fn a_node_that_returns_need_not_wait_for_the_end_of_a_long_backlog() {
+    let nodes = TestNode::cluster(2, &[("RELAY_WRITE_TIMEOUT_SECS", "3600")]).await;
+    store_at([&nodes[1]]).await;
+    // This is more than the socket takes, so the delivery stops halfway until the recipient reads.
+    let mut sender = Application::idle(nodes[0].public, handshake(&id('a'))).await;
+    for number in 0..80 {
+        sender.store(&number.to_string(), &proven_id(1), &[0; 200_000]).await;
+    }
+    let (announced, mut announcements) = tokio::sync::mpsc::unbounded_channel();
+    split(&nodes).await;
+    let mut recipient = Application::open(nodes[0].public, proof(1)).await;
+    recipient.expect_blob(&[0; 200_000]).await;
+    intercept::watch(&nodes[0], &nodes[0].node().cluster.services.mailbox, move |body, _| {
+        if matches!(body, Body::MailWaiting(_)) {
+            announced.send(()).ok();
+        }
+    });
+    heal(&nodes).await;
+    announcements.recv().await;
+    let (blobs, _) = recipient.backlog().await;
+    assert!(blobs[..79].contains(&b"x".to_vec()));
+}
+
 #[apply(on_both_backends)]
 #[tokio::test]
 async fn catching_up_finds_a_blob_whose_announcement_was_lost() {

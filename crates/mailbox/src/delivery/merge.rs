@@ -44,6 +44,10 @@ impl Merge {
         self.holders.iter().map(|pages| pages.holder)
     }
 
+    pub fn contains(&self, holder: Holder) -> bool {
+        self.holders().any(|other| other == holder)
+    }
+
     /// Discards the buffered blobs of a holder, so that it is read again from the session's cursor. Adds the holder if
     /// it is new.
     pub fn read_again(&mut self, holder: Holder) {

@@ -28,13 +28,18 @@ impl Delivery {
         merge: &mut Merge,
         ahead: &mut ReadAhead<'_>,
     ) -> Result<(), Stop> {
+        // A holder that has come back joins at once. Its blobs would otherwise wait for all later ones of the others.
+        let returned = to.session.delivery.lock().take_holders_except(to.kind, |holder| merge.contains(holder));
+        for holder in returned {
+            merge.read_again(holder);
+            ahead.forget(holder);
+        }
         let mut targets = self.read_missing(to, merge, ahead).await?;
         // Older releases and federated clusters do not say where they move blobs. In that case the target is known from
         // its own announcement of the blobs.
         targets.extend(to.session.delivery.lock().take_targets(to.kind).into_iter().map(|target| (target, false)));
         for round in 0.. {
-            let is_read = |target: Holder| merge.holders().any(|holder| holder == target);
-            targets.retain(|(target, is_settled)| !is_read(*target) || (!*is_settled && round < MAX_REREADS));
+            targets.retain(|(target, is_settled)| !merge.contains(*target) || (!*is_settled && round < MAX_REREADS));
             if targets.is_empty() {
                 break;
             }

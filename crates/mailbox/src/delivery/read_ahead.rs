@@ -121,6 +121,11 @@ impl<'a> ReadAhead<'a> {
         next.map_or_else(|| Source::Holder(self.reserve(merge, holder)), |(_, source)| source)
     }
 
+    /// Drops the pages of a holder that was left out, because they may lack its newer blobs.
+    pub fn forget(&mut self, holder: Holder) {
+        self.held.remove(&holder);
+    }
+
     /// Keeps the permit of a page for as long as its blobs are in the merge.
     pub fn hold(&mut self, holder: Holder, room: PagePermit) {
         if room.is_some() {

@@ -219,20 +219,27 @@ impl DeliveryState {
 
     /// Takes the holders that may have blobs and are not waiting for a retry; the caller reads them now.
     pub fn take_holders(&mut self, kind: MailboxKind) -> Holders {
-        self.take_if(kind, |cursor| cursor.has_more)
+        self.take_holders_except(kind, |_| false)
+    }
+
+    /// Like [`DeliveryState::take_holders`], but leaves those that the caller is reading already to the next pass.
+    pub fn take_holders_except(&mut self, kind: MailboxKind, is_read: impl Fn(Holder) -> bool) -> Holders {
+        self.take_if(kind, |holder, cursor| cursor.has_more && !is_read(holder))
     }
 
     /// Like [`DeliveryState::take_holders`], but takes only the holders to which blobs have moved.
     pub fn take_targets(&mut self, kind: MailboxKind) -> Holders {
-        self.take_if(kind, |cursor| cursor.is_target)
+        self.take_if(kind, |_, cursor| cursor.is_target)
     }
 
-    fn take_if(&mut self, kind: MailboxKind, is_due: impl Fn(&Cursor) -> bool) -> Holders {
+    fn take_if(&mut self, kind: MailboxKind, is_due: impl Fn(Holder, &Cursor) -> bool) -> Holders {
         let others = self.others.iter_mut().enumerate().filter(|(_, other)| !other.retry.is_backing_off);
         let others = others.map(|(at, other)| (Holder::other(at), &mut other.cursors));
         let ready =
             (!self.retry_here.is_backing_off).then_some((Holder::Here, &mut self.here)).into_iter().chain(others);
-        let due = ready.map(|(holder, of)| (holder, &mut of[kind as usize])).filter(|(_, cursor)| is_due(cursor));
+        let due = ready
+            .map(|(holder, of)| (holder, &mut of[kind as usize]))
+            .filter(|(holder, cursor)| is_due(*holder, cursor));
         let take = |(holder, cursor): (Holder, &mut Cursor)| {
             (cursor.has_more, cursor.is_target) = (false, false);
             if std::mem::take(&mut cursor.rewinds) {
