@@ -228,12 +228,19 @@ async fn a_flush_ends_although_other_flushes_are_queued_and_nothing_more_is_writ
     let directory = TempDir::new().unwrap();
     let store = RocksStore::open_with(directory.path(), RocksOptions::DEFAULT, StoreMetrics::default()).unwrap();
     for round in 0..40 {
-        let mut flushes = Vec::new();
+        let (ended, flushes) = std::sync::mpsc::channel();
         for id in 4 * round..4 * (round + 1) {
             assert!(matches!(put(&store, id, vec![1; 100]).await, Ok(Put::Stored(_))));
-            let engine = store.engine.clone();
-            flushes.push(std::thread::spawn(move || engine.database().unwrap().flush()));
+            let (engine, ended) = (store.engine.clone(), ended.clone());
+            std::thread::spawn(move || ended.send(engine.database().unwrap().flush()));
         }
-        flushes.into_iter().for_each(|flush| flush.join().unwrap().unwrap());
+        for _ in 0..4 {
+            let Ok(flushed) = flushes.recv_timeout(Duration::from_secs(120)) else {
+                // Closing the store would wait for the flush too.
+                std::mem::forget(store);
+                panic!("a flush hangs in round {round}");
+            };
+            flushed.unwrap();
+        }
     }
 }
