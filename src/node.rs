@@ -86,6 +86,7 @@ use waystation_observe::metrics::Metrics;
 use waystation_p2p::Host;
 use waystation_runtime::drain_state::DrainState;
 use waystation_runtime::join_phase::JoinPhase;
+use waystation_runtime::level::Level;
 use waystation_runtime::readiness::Readiness;
 use waystation_runtime::supervisor::Supervisor;
 use waystation_turn::TurnServer;
@@ -132,6 +133,8 @@ pub struct Node {
     /// Blocks traffic to chosen nodes, for tests and drills.
     pub cut: Partition,
     drain: DrainState,
+    /// The number of open WebSockets.
+    websockets: Level,
     settings: Arc<LiveSettings>,
     readiness: Readiness,
     supervisor: Supervisor,

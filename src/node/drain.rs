@@ -148,7 +148,7 @@ impl DrainTask {
         let mut evacuation = std::pin::pin!(self.evacuate());
         let mut is_evacuated = false;
         loop {
-            let (open, pending) = (self.edge.websockets(), self.vault.open_requests());
+            let (open, pending) = (self.edge.websockets().get() as u64, self.vault.open_requests());
             let progress = self.drain.now();
             if progress.evacuation_requested && is_evacuated {
                 // Others may have room now for the blobs that they refused before.
@@ -190,8 +190,8 @@ impl DrainTask {
     }
 
     /// Returns the number of WebSockets that must close first: all but those of vaults that stay until the end.
-    fn sockets_to_end(&self) -> u64 {
-        self.edge.websockets().saturating_sub(self.vault.kept_vaults() as u64)
+    fn sockets_to_end(&self) -> usize {
+        self.edge.websockets().get().saturating_sub(self.vault.kept_vaults())
     }
 
     async fn evacuate(&self) {

@@ -15,6 +15,7 @@ use waystation_mailbox::MailboxService;
 use waystation_observe::metrics::Metrics;
 use waystation_observe::problems::Kind;
 use waystation_platform::time;
+use waystation_runtime::level::Level;
 use waystation_store::{PostgresStore, RocksStore};
 
 /// Interval of reports.
@@ -22,6 +23,8 @@ pub const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Measures and reports the load.
 pub struct LoadReport {
+    /// The number of open WebSockets, which is the load.
+    pub websockets: Level,
     pub membership: Membership,
     pub mailbox: MailboxService,
     /// The store on disk, if there is one.
@@ -96,10 +99,9 @@ impl LoadReport {
         let is_full = usage.bytes + self.mailbox.refused_bytes().min(limit / 4) > limit - limit / 10;
         let detail = "blobs take about 90% of RELAY_MAX_STORAGE_BYTES or more; heavy senders are refused first";
         self.metrics.problems.set(Kind::StorageFull, "", is_full.then_some(detail));
-        let open = u64::try_from(self.metrics.edge.websockets.get()).unwrap_or_default();
         // Federated clusters must not count on room that they cannot use.
         let storage_max = if self.accepts_blobs { limit } else { usage.bytes };
-        Some(Load { load: open, storage_used: usage.bytes, storage_max })
+        Some(Load { load: self.websockets.get() as u64, storage_used: usage.bytes, storage_max })
     }
 }
 

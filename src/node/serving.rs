@@ -162,6 +162,7 @@ impl Start<'_> {
             certificates,
             federation: node.federation.clone(),
             drain: node.drain.clone(),
+            websockets: node.websockets.clone(),
             readiness: node.readiness.clone(),
             metrics: self.metrics.clone(),
             supervisor: self.supervisor.clone(),

@@ -178,6 +178,7 @@ impl<'a> Start<'a> {
             cut,
             readiness: Readiness::new(self.joining.clone(), drain.clone()),
             drain,
+            websockets: http.edge.websockets().clone(),
             settings: self.settings.clone(),
             supervisor: supervisor.clone(),
             closing: self.closing.clone(),
@@ -354,6 +355,7 @@ impl<'a> Start<'a> {
     fn start_upkeep(&self, node: &Node, stores: &Stores, auth: Option<Arc<Auth>>) {
         let Self { config, supervisor, metrics, .. } = self;
         let load = LoadReport {
+            websockets: node.websockets.clone(),
             membership: node.membership.clone(),
             mailbox: node.mailbox.clone(),
             disk: stores.disk.clone(),

@@ -41,10 +41,7 @@ impl Service {
 
     /// Returns the progress of the drain.
     pub(super) fn drain_progress(&self) -> DrainStatusResponse {
-        let metrics = &self.parts.metrics;
-        let count = |open: i64| u64::try_from(open).unwrap_or(0);
-        let websockets = count(metrics.edge.websockets.get());
-        let requests = count(metrics.vault.pending.get());
+        let (websockets, requests) = (self.parts.websockets.get() as u64, self.parts.vault.open_requests());
         message(&Progress { websockets, requests, ..self.parts.drain.now() })
     }
 

@@ -73,6 +73,7 @@ use waystation_observe::logs::LogHandle;
 use waystation_observe::metrics::Metrics;
 use waystation_p2p::Host;
 use waystation_runtime::drain_state::DrainState;
+use waystation_runtime::level::Level;
 use waystation_runtime::readiness::Readiness;
 use waystation_runtime::rounds::Rounds;
 use waystation_runtime::supervisor::Supervisor;
@@ -133,6 +134,8 @@ pub struct AdminParts {
     pub federation: Option<Federation>,
     /// Whether the node is in service.
     pub drain: DrainState,
+    /// The number of open WebSockets.
+    pub websockets: Level,
     /// Whether the node is ready for clients.
     pub readiness: Readiness,
     /// Metrics.

@@ -150,8 +150,8 @@ impl Edge {
 
     /// The number of open WebSockets and mailbox streams.
     #[must_use]
-    pub fn websockets(&self) -> u64 {
-        self.inner.websockets.get() as u64
+    pub fn websockets(&self) -> &Level {
+        &self.inner.websockets
     }
 
     /// Waits until the port has closed and its HTTP connections have ended. WebSockets may go on.
