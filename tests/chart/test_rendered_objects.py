@@ -8,8 +8,16 @@ import yaml
 from tests.chart import helm
 from tests.chart.helm import CHART, NAME, VALUE_SETS, render
 from tests.chart.settings import settings_schema
+from tests.harness.tools import ROOT
 
 SETTING = re.compile(r"\bRELAY_[A-Z0-9_]+\b")
+
+
+def test_the_command_in_the_readme_installs_three_nodes_from_the_image_that_it_names():
+    readme = (ROOT / "README.md").read_text(encoding="utf-8")
+    [values] = re.findall(r"^helm install relay helm/waystation --set (\S+)$", readme, re.MULTILINE)
+    nodes = helm.find(render(values), "StatefulSet")
+    assert (nodes["spec"]["replicas"], helm.container(nodes)["image"]) == (3, "registry.example/waystation:v1")
 
 
 def test_monitoring_files_are_unchanged():

@@ -32,6 +32,12 @@ def test_the_commands_of_a_guide_print_what_is_shown(page, copies, binary, envir
             shell.expect("Hello, Bob")
             shell.follow("Run a cluster")
             shell.expect('  "serving": 1,')
+            # The chart's suite renders the block for Helm. Nobody answers for the listed regions here.
+            _, (_, region) = shell.untyped["Install it"]
+            shell.type("kill $! && wait $! && openssl rand -hex 32 > federation-secret")
+            shell.type(f"{region.strip()} &")
+            shell.type("waystation health --ready --wait 60 http://127.0.0.1:8080 && waystation admin peers")
+            shell.expect("https://us.relay.example:443 …")
         else:
             headings = [heading for heading in shell.untyped if not heading.startswith(INSTALL)]
             assert headings, "the page has no commands"
