@@ -99,7 +99,7 @@ impl AutoNat {
             let request = autonat::read_dial_request(&request).ok_or(StreamRefusal::Malformed)?;
             autonat::outcome(self.dial_first(&connection, &request).await)
         };
-        framing::respond(stream, Some(&response), REQUEST_TIMEOUT).await;
+        framing::respond(stream, &response, REQUEST_TIMEOUT).await;
         Ok(())
     }
 

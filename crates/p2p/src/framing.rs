@@ -196,10 +196,10 @@ pub async fn write_at_pace(
     pace.limit(writing).await.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()))
 }
 
-/// Writes the response, if there is one, and closes the stream. A peer that does not read it at the [`Pace`] of
+/// Writes the response, which may be empty, and closes the stream. A peer that does not read it at the [`Pace`] of
 /// `timeout` does not get the rest.
-pub async fn respond(mut stream: impl AsyncWrite + Unpin, response: Option<&[u8]>, timeout: Duration) {
-    if write_at_pace(&mut stream, response.unwrap_or_default(), timeout).await.is_ok() {
+pub async fn respond(mut stream: impl AsyncWrite + Unpin, response: &[u8], timeout: Duration) {
+    if write_at_pace(&mut stream, response, timeout).await.is_ok() {
         drop(tokio::time::timeout(timeout, stream.close()).await);
     }
 }

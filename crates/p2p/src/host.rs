@@ -89,12 +89,9 @@ pub struct Host {
     pub listening: Arc<[Multiaddr]>,
     /// Addresses at which peers reach it.
     pub addresses: Arc<Addresses>,
-    circuits: Circuits,
-    connections: Arc<Connections>,
     protocols: Protocols,
     admission: Arc<Admission>,
     handover: Handover,
-    context: Context,
 }
 
 impl Host {
@@ -137,10 +134,10 @@ impl Host {
             mailboxes: config.services.has(Service::Mailbox).then(|| Mailboxes::new(&config.memory, circuits.clone())),
             gifs: GifSearch::start(config, context.clone())?,
             autonat: Arc::new(autonat),
-            connections: connections.clone(),
+            connections,
             context: context.clone(),
         };
-        context.cluster.services.profiles.fill(Arc::new(protocols.directory.clone()));
+        context.cluster.services.profiles.fill(protocols.directory.clone());
         let (info_key, needs) = rendezvous::node_info(p2p);
         if let Err(error) = membership.publish(info_key, needs).await {
             tracing::warn!(%error, "could not tell the other nodes that this one serves rendezvous");
@@ -175,17 +172,7 @@ impl Host {
             joining.ended().await;
             task.run().await;
         });
-        Ok(Self {
-            peer,
-            listening: listening.into(),
-            addresses,
-            circuits,
-            connections,
-            protocols,
-            admission,
-            handover,
-            context,
-        })
+        Ok(Self { peer, listening: listening.into(), addresses, protocols, admission, handover })
     }
 
     /// The admissions of its peers.
@@ -220,21 +207,21 @@ impl Host {
     /// Drains the relay: it disconnects peers in batches, so that they go to another node. Peers with open circuits stay
     /// connected until these end. The cluster must have been told of the drain.
     pub fn drain(&self) {
-        if !self.circuits.drain(true) {
+        if !self.protocols.circuits.drain(true) {
             let this = self.clone();
-            self.context.spawn(async move { this.disconnect_idle().await });
+            self.protocols.context.spawn(async move { this.disconnect_idle().await });
         }
     }
 
     /// Puts the relay back into service.
     pub fn undrain(&self) {
-        self.circuits.drain(false);
+        self.protocols.circuits.drain(false);
     }
 
     /// Number of open circuits with an end at this node.
     #[must_use]
     pub fn circuits(&self) -> usize {
-        self.circuits.open()
+        self.protocols.circuits.open()
     }
 
     /// Lists the open connections. They are not split into parts, so `page.part` is ignored.
@@ -251,23 +238,24 @@ impl Host {
             since: Some(since),
             idle: None,
             queued: 0,
-            relayed: Some(self.circuits.usage(&connection)),
+            relayed: Some(self.protocols.circuits.usage(&connection)),
         };
-        self.connections.list(page).into_iter().map(info).collect()
+        self.protocols.connections.list(page).into_iter().map(info).collect()
     }
 
     /// Closes a connection. Returns false if no connection has this number, or too many wait to be closed.
     #[must_use]
     pub fn disconnect(&self, number: u64) -> bool {
-        self.connections.try_close(number)
+        self.protocols.connections.try_close(number)
     }
 
     /// Disconnects blocked peers, which ends their reservations and circuits.
     pub async fn end_blocked(&self) {
-        for open in self.connections.all() {
-            if open.connection.is_blocked(self.context.cluster.blocklist()) {
-                self.connections.close(open.connection.id).await;
-            } else if open.connection.subject().is_some_and(|subject| self.context.cluster.blocklist().has(subject)) {
+        let Protocols { connections, context, .. } = &self.protocols;
+        for open in connections.all() {
+            if open.connection.is_blocked(context.cluster.blocklist()) {
+                connections.close(open.connection.id).await;
+            } else if open.connection.subject().is_some_and(|subject| context.cluster.blocklist().has(subject)) {
                 open.connection.review_admission();
             }
         }
@@ -278,11 +266,11 @@ impl Host {
         // A node that does not know of the drain yet would give them addresses of this one with their new reservation.
         tokio::time::sleep(GOSSIP_DELAY).await;
         let mut batch = None;
-        while self.circuits.is_draining() {
+        while self.protocols.circuits.is_draining() {
             let idle = self.to_disconnect();
             let batch = *batch.get_or_insert(idle.len().div_ceil(DRAIN_BATCHES));
             for connection in idle.into_iter().take(batch.max(1)) {
-                self.connections.close(connection).await;
+                self.protocols.connections.close(connection).await;
             }
             tokio::time::sleep(DRAIN_INTERVAL).await;
         }
@@ -292,14 +280,14 @@ impl Host {
     /// but not if that has the same peer id: libp2p dials no peer to which it is connected.
     fn to_disconnect(&self) -> Vec<ConnectionId> {
         if !self.addresses.is_id_shared() {
-            return self.circuits.idle_connections();
+            return self.protocols.circuits.idle_connections();
         }
         let now = time::now();
         let may_go = |open: &OpenConnection| {
-            let usage = self.circuits.usage(&open.connection);
+            let usage = self.protocols.circuits.usage(&open.connection);
             let backs_off = usage.reserved && open.connection.is_named_go_libp2p.load(Ordering::Relaxed);
             usage.circuits == 0 && now.since(open.since) >= if backs_off { GO_BACKOFF } else { DRAIN_GRACE }
         };
-        self.connections.all().into_iter().filter(may_go).map(|open| open.connection.id).collect()
+        self.protocols.connections.all().into_iter().filter(may_go).map(|open| open.connection.id).collect()
     }
 }

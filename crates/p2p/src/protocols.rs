@@ -26,16 +26,16 @@ use super::turn_credentials::{TURN_CREDENTIALS, TurnCredentials};
 pub struct Protocols {
     pub gate: Arc<Gate>,
     pub circuits: Circuits,
-    pub rendezvous: Rendezvous,
+    pub rendezvous: Arc<Rendezvous>,
     /// Profiles, searched by display name.
-    pub directory: Directory,
+    pub directory: Arc<Directory>,
     /// Credentials for the TURN server; `None` if no TURN server is configured.
     pub turn_credentials: Option<Arc<TurnCredentials>>,
     /// gossipsub; `None` if no topics are configured.
-    pub gossip: Option<Gossip>,
+    pub gossip: Option<Arc<Gossip>>,
     /// The way to the mailbox service; `None` if the node does not offer that.
     pub mailboxes: Option<Arc<Mailboxes>>,
-    pub gifs: GifSearch,
+    pub gifs: Arc<GifSearch>,
     pub autonat: Arc<AutoNat>,
     pub connections: Arc<Connections>,
     pub context: Context,

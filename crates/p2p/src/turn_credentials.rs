@@ -89,7 +89,7 @@ impl TurnCredentials {
             Ok(response) => {
                 metrics.p2p.turn_credentials.inc();
                 tracing::debug!("generated TURN credentials for peer {}", connection.peer);
-                framing::respond(stream, Some(&response.write()), REQUEST_TIMEOUT).await;
+                framing::respond(stream, &response.write(), REQUEST_TIMEOUT).await;
             }
             Err(refusal) => metrics.refuse(&metrics.p2p.turn_credentials_refused, &refusal, connection.address),
         }

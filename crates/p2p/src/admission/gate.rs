@@ -51,7 +51,7 @@ pub struct Gate {
     subject_connections: AtomicUsize,
     limits: Arc<Admission>,
     connections: Arc<Connections>,
-    rendezvous: Rendezvous,
+    rendezvous: Arc<Rendezvous>,
     context: Context,
 }
 
@@ -60,7 +60,7 @@ impl Gate {
         config: &Config,
         limits: Arc<Admission>,
         connections: Arc<Connections>,
-        rendezvous: Rendezvous,
+        rendezvous: Arc<Rendezvous>,
         context: Context,
     ) -> Arc<Self> {
         let open = connections.clone();

@@ -85,7 +85,7 @@ impl Circuits {
                 hop_status(status, Limit::default())
             }
         };
-        framing::respond(stream, Some(&response), REQUEST_TIMEOUT).await;
+        framing::respond(stream, &response, REQUEST_TIMEOUT).await;
         Ok(())
     }
 
@@ -98,7 +98,7 @@ impl Circuits {
             Ok(_) if is_temporary => Status::ResourceLimitExceeded,
             _ => Status::PermissionDenied,
         };
-        framing::respond(stream, Some(&hop_status(status, Limit::default())), REQUEST_TIMEOUT).await;
+        framing::respond(stream, &hop_status(status, Limit::default()), REQUEST_TIMEOUT).await;
     }
 
     /// Connects the peer of `connection` to `target`, at whichever node that has its reservation.

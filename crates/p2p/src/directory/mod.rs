@@ -43,13 +43,8 @@ pub const DIRECTORY: StreamProtocol = StreamProtocol::new("/dusk/directory/1.0.0
 /// read the answer, which is held in memory.
 const MAX_REQUESTS: usize = 4096;
 
-/// The directory of a node; clones share it.
-#[derive(Clone)]
+/// The directory of a node.
 pub struct Directory {
-    inner: Arc<Inner>,
-}
-
-struct Inner {
     config: P2pConfig,
     table: ReplicatedTable<Profile>,
     relays: Relays,
@@ -71,10 +66,10 @@ impl Directory {
         addresses: Arc<Addresses>,
         records: Arc<dyn Records>,
         context: Context,
-    ) -> Result<Self, StoreError> {
+    ) -> Result<Arc<Self>, StoreError> {
         let per_peer = (config.p2p.peer_rate, DirectoryRefusal::PeerRate);
         let per_address = (config.p2p.address_rate, DirectoryRefusal::AddressRate);
-        let inner = Inner {
+        Ok(Arc::new(Self {
             table: ReplicatedTable::open(records, config.p2p.directory_bytes, context.clone()).await?,
             relays: Relays::new(addresses, &config.p2p.directory_relays),
             rates: RateLimiter::new(per_peer, per_address, config.limits.tracked_addresses),
@@ -82,12 +77,11 @@ impl Directory {
             searches: Semaphore::new(MAX_SEARCHES),
             config: config.p2p.clone(),
             context,
-        };
-        Ok(Self { inner: Arc::new(inner) })
+        }))
     }
 
     /// Applies reloaded limits.
     pub fn reconfigure(&self, config: &Config) {
-        self.inner.rates.set_rates(config.p2p.peer_rate, config.p2p.address_rate);
+        self.rates.set_rates(config.p2p.peer_rate, config.p2p.address_rate);
     }
 }

@@ -32,14 +32,14 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Directory {
     /// Handles a stream of [`super::DIRECTORY`]. A malformed request gets no answer.
-    pub async fn handle(self, connection: Arc<Connection>, mut stream: Stream) -> Result<(), StreamRefusal> {
-        let metrics = &self.inner.context.metrics;
+    pub async fn handle(self: Arc<Self>, connection: Arc<Connection>, mut stream: Stream) -> Result<(), StreamRefusal> {
+        let metrics = &self.context.metrics;
         // Malformed requests count against the rate limit too.
-        let rate = self.inner.rates.charge(Payer::from(&*connection), ONE);
+        let rate = self.rates.charge(Payer::from(&*connection), ONE);
         let request = framing::read_request(&mut stream, MAX_REQUEST_BYTES, REQUEST_TIMEOUT, Request::read).await?;
         // Only a valid request within the rate limit takes a permit from others. A request over the limit is refused
         // without one.
-        let permit = rate.and_then(|()| self.inner.requests.try_acquire().map_err(|_| DirectoryRefusal::Busy));
+        let permit = rate.and_then(|()| self.requests.try_acquire().map_err(|_| DirectoryRefusal::Busy));
         let response = match &permit {
             Ok(_) => self.respond(&connection, request).await,
             Err(refusal) => Err(*refusal),
@@ -48,7 +48,7 @@ impl Directory {
             metrics.refuse(&metrics.p2p.directory_refused, &refusal, connection.address);
             Response::Error(refusal.to_string())
         });
-        framing::respond(stream, Some(&response.write()), REQUEST_TIMEOUT).await;
+        framing::respond(stream, &response.write(), REQUEST_TIMEOUT).await;
         drop(permit);
         Ok(())
     }
@@ -65,14 +65,14 @@ impl Directory {
                 ("remove", Response::Ok)
             }
         };
-        count(&self.inner.context.metrics.p2p.directory_requests, kind);
+        count(&self.context.metrics.p2p.directory_requests, kind);
         Ok(response)
     }
 
     async fn register(&self, connection: &Connection, name: &str, relay_addr: &str) -> Result<(), DirectoryRefusal> {
         let name = Name::from(name::validate(name)?);
         let peer = connection.peer;
-        let relay = self.inner.relays.check(relay_addr, &peer)?;
+        let relay = self.relays.check(relay_addr, &peer)?;
         if self.publish(connection.peer, connection.limit_key(), name.clone(), relay).await? {
             tracing::debug!("directory: registered peer {peer} as '{}' (relay: {relay_addr:?})", &*name);
         }
@@ -94,16 +94,15 @@ impl Directory {
         name: Name,
         relay: Arc<str>,
     ) -> Result<bool, DirectoryRefusal> {
-        let inner = &self.inner;
         let profile = {
             // Checked and added under one lock, or two concurrent requests could both take the last room.
-            let mut table = inner.table.lock();
+            let mut table = self.table.lock();
             let mut profile = Profile {
                 peer,
                 name,
                 relay,
-                expires: time::now().plus(inner.config.directory_life),
-                stamp: inner.table.next_stamp(&mut table, &peer),
+                expires: time::now().plus(self.config.directory_life),
+                stamp: self.table.next_stamp(&mut table, &peer),
                 account: address.map(Account::from),
             };
             // Clients repeat their registration every two minutes, and not each is worth a write on every node.
@@ -113,7 +112,7 @@ impl Directory {
             {
                 return Ok(false);
             }
-            let max_bytes = inner.config.directory_bytes;
+            let max_bytes = self.config.directory_bytes;
             profile.account =
                 table.check_memory(&profile, max_bytes, DirectoryRefusal::Full, DirectoryRefusal::AddressFull)?;
             if !table.insert(profile.clone()) {
@@ -122,8 +121,8 @@ impl Directory {
             table.index.set_durable(peer, false);
             profile
         };
-        inner.table.replicate(&profile).await.map_err(|_| DirectoryRefusal::Failed)?;
-        let mut table = inner.table.lock();
+        self.table.replicate(&profile).await.map_err(|_| DirectoryRefusal::Failed)?;
+        let mut table = self.table.lock();
         // Unless a newer profile is being made durable.
         if table.get(&peer).is_some_and(|known| known.stamp == profile.stamp) {
             table.index.set_durable(peer, true);
@@ -134,10 +133,9 @@ impl Directory {
     /// Runs in steps that unlock the table between them, and only a few searches at a time: threads that wait for the
     /// lock are blocked.
     async fn search(&self, query: &str) -> Vec<Found> {
-        let inner = &self.inner;
-        let permit = inner.searches.acquire().await;
-        let mut search = Search::new(&inner.table.lock(), query);
-        while search.step(&inner.table.lock()) {
+        let permit = self.searches.acquire().await;
+        let mut search = Search::new(&self.table.lock(), query);
+        while search.step(&self.table.lock()) {
             tokio::task::yield_now().await;
         }
         drop(permit);
@@ -147,7 +145,7 @@ impl Directory {
             peer_id: profile.peer.to_base58(),
             display_name: profile.name.to_string(),
             last_seen: profile.last_seen().0 / 1000,
-            relay_addr: inner.relays.circuit_address(&profile.relay, &profile.peer),
+            relay_addr: self.relays.circuit_address(&profile.relay, &profile.peer),
         });
         found.collect()
     }
@@ -156,11 +154,7 @@ impl Directory {
 impl ProfileHandler for Directory {
     fn erase(self: Arc<Self>, peer: &str, until: Millis) -> BoxFuture<'static, Result<(), StoreError>> {
         let has_profile = |peer: &PeerId| {
-            self.inner
-                .table
-                .lock()
-                .get(peer)
-                .is_some_and(|profile| !profile.is_tombstone() && profile.last_seen() <= until)
+            self.table.lock().get(peer).is_some_and(|profile| !profile.is_tombstone() && profile.last_seen() <= until)
         };
         let peer = peer.parse().ok().filter(has_profile);
         Box::pin(async move {

@@ -55,16 +55,11 @@ const SEARCH_TTL: Duration = Duration::from_secs(1800);
 /// Memory that a cached response is charged besides its own length, in bytes.
 const CACHE_OVERHEAD_BYTES: usize = 256;
 
-/// The GIF search of a node; clones share it.
-#[derive(Clone)]
-pub struct GifSearch {
-    inner: Arc<Inner>,
-}
-
 /// Receives the response to a call; `None` until there is one.
 type Pending = watch::Receiver<Option<Bytes>>;
 
-struct Inner {
+/// The GIF search of a node.
+pub struct GifSearch {
     provider: Option<Provider>,
     timeout: Duration,
     cache: Cache<GifQuery, Bytes>,
@@ -82,14 +77,14 @@ impl GifSearch {
     ///
     /// # Errors
     /// If the TLS client cannot be set up. No setting of an operator can cause this.
-    pub fn start(config: &Config, context: Context) -> Result<Self, rustls::Error> {
+    pub fn start(config: &Config, context: Context) -> Result<Arc<Self>, rustls::Error> {
         let gif = &config.gif;
         let provider = gif.key.clone().map(|key| Provider::new(gif, key, &config.outbound()));
         let per_peer = (gif.peer_rate, GifRefusal::PeerRate);
         let per_address = (gif.address_rate, GifRefusal::AddressRate);
         let weigh =
             |_: &GifQuery, response: &Bytes| u32::try_from(response.len() + CACHE_OVERHEAD_BYTES).unwrap_or(u32::MAX);
-        let inner = Inner {
+        Ok(Arc::new(Self {
             provider: provider.transpose()?,
             timeout: gif.timeout,
             cache: Cache::builder().max_capacity(gif.cache_bytes).weigher(weigh).expire_after(CacheExpiry).build(),
@@ -100,55 +95,52 @@ impl GifSearch {
             empty_response: gif::write_response(Vec::new()),
             failures: Mutex::new(LogLimiter::once_a_minute()),
             context,
-        };
-        Ok(Self { inner: Arc::new(inner) })
+        }))
     }
 
     /// Handles a stream of [`GIF`].
-    pub async fn handle(self, connection: Arc<Connection>, mut stream: Stream) -> Result<(), StreamRefusal> {
-        let metrics = &self.inner.context.metrics;
+    pub async fn handle(self: Arc<Self>, connection: Arc<Connection>, mut stream: Stream) -> Result<(), StreamRefusal> {
+        let metrics = &self.context.metrics;
         let query = framing::read_request(&mut stream, MAX_REQUEST_BYTES, REQUEST_TIMEOUT, gif::read).await?;
         let response = self.search(&connection, query).await.unwrap_or_else(|refusal| {
             metrics.refuse(&metrics.p2p.gif_errors, &refusal, connection.address);
-            self.inner.empty_response.clone()
+            self.empty_response.clone()
         });
-        framing::respond(stream, Some(&response), REQUEST_TIMEOUT).await;
+        framing::respond(stream, &response, REQUEST_TIMEOUT).await;
         Ok(())
     }
 
     /// Searches on behalf of the peer of this connection.
-    async fn search(&self, connection: &Connection, query: GifQuery) -> Result<Bytes, GifRefusal> {
-        let inner = &self.inner;
-        if inner.provider.is_none() {
-            return Ok(inner.empty_response.clone());
+    async fn search(self: &Arc<Self>, connection: &Connection, query: GifQuery) -> Result<Bytes, GifRefusal> {
+        if self.provider.is_none() {
+            return Ok(self.empty_response.clone());
         }
-        inner.rates.charge(connection.into(), ONE)?;
+        self.rates.charge(connection.into(), ONE)?;
         let mut pending = self.response_to(connection.limit_key(), query)?;
         let response = pending.wait_for(Option::is_some).await.map(|response| response.clone()).ok().flatten();
-        Ok(response.unwrap_or_else(|| inner.empty_response.clone()))
+        Ok(response.unwrap_or_else(|| self.empty_response.clone()))
     }
 
     /// Returns a receiver for the response: from the cache, from a running call, or from a new call.
-    fn response_to(&self, address: Option<AddressKey>, query: GifQuery) -> Result<Pending, GifRefusal> {
-        let inner = &self.inner;
-        let metrics = &self.inner.context.metrics.p2p;
+    fn response_to(self: &Arc<Self>, address: Option<AddressKey>, query: GifQuery) -> Result<Pending, GifRefusal> {
+        let metrics = &self.context.metrics.p2p;
         // Both are looked up under one lock, or a response that has just arrived could be requested again.
-        let mut in_flight = inner.in_flight.lock();
+        let mut in_flight = self.in_flight.lock();
         if let Some(pending) = in_flight.get(&query) {
             return Ok(pending.clone());
         }
-        if let Some(cached) = inner.cache.get(&query) {
+        if let Some(cached) = self.cache.get(&query) {
             metrics.gif_cache_hits.inc();
             return Ok(watch::channel(Some(cached)).1);
         }
-        let permit = inner.call_permits.clone().try_acquire_owned().map_err(|_| GifRefusal::Busy)?;
-        inner.call_limiter.check(address, tokio::time::Instant::now())?;
+        let permit = self.call_permits.clone().try_acquire_owned().map_err(|_| GifRefusal::Busy)?;
+        self.call_limiter.check(address, tokio::time::Instant::now())?;
         metrics.gif_requests.inc();
         let (sender, pending) = watch::channel(None);
         in_flight.insert(query.clone(), pending.clone());
         let this = self.clone();
-        let stop = inner.context.supervisor.token();
-        inner.context.supervisor.spawn_quiet(async move {
+        let stop = self.context.supervisor.token();
+        self.context.supervisor.spawn_quiet(async move {
             let response = stop.run_until_cancelled(this.call_provider(&query)).await.flatten();
             this.complete(&query, response, &sender);
             drop(permit);
@@ -158,13 +150,12 @@ impl GifSearch {
 
     /// Asks the provider. Returns `None` if it fails or finds nothing.
     async fn call_provider(&self, query: &GifQuery) -> Option<Bytes> {
-        let inner = &self.inner;
-        let result = tokio::time::timeout(inner.timeout, inner.provider.as_ref()?.search(query)).await;
+        let result = tokio::time::timeout(self.timeout, self.provider.as_ref()?.search(query)).await;
         match result.unwrap_or_else(|elapsed| Err(OutboundError::new("timed_out", &elapsed))) {
             Ok(gifs) => (!gifs.is_empty()).then(|| gif::write_response(gifs)),
             Err(OutboundError { reason, cause }) => {
-                count(&inner.context.metrics.p2p.gif_errors, reason);
-                if let Some(left_out) = inner.failures.lock().pass(reason, tokio::time::Instant::now()) {
+                count(&self.context.metrics.p2p.gif_errors, reason);
+                if let Some(left_out) = self.failures.lock().pass(reason, tokio::time::Instant::now()) {
                     tracing::warn!(reason, cause, left_out, "GIF search failed at the provider");
                 }
                 None
@@ -175,10 +166,10 @@ impl GifSearch {
     /// Caches the response, and passes it to all that wait for it.
     fn complete(&self, query: &GifQuery, response: Option<Bytes>, sender: &watch::Sender<Option<Bytes>>) {
         if let Some(response) = &response {
-            self.inner.cache.insert(query.clone(), response.clone());
+            self.cache.insert(query.clone(), response.clone());
         }
-        self.inner.in_flight.lock().remove(query);
-        sender.send_replace(Some(response.unwrap_or_else(|| self.inner.empty_response.clone())));
+        self.in_flight.lock().remove(query);
+        sender.send_replace(Some(response.unwrap_or_else(|| self.empty_response.clone())));
     }
 }
 

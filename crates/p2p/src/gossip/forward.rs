@@ -15,9 +15,9 @@ impl Gossip {
     /// Queues a message for every subscriber of its topic at this node, except the peers in `except`, which have it
     /// already. This never waits: a slow peer whose queue is full misses the message, and nobody is charged for it.
     pub(super) fn deliver(&self, message: &Published, payer: Option<Payer>, except: &[PeerId]) {
-        let metrics = &self.inner.context.metrics;
+        let metrics = &self.context.metrics;
         let drop_message = |reason: DropReason| reason.count(metrics);
-        let Some(subscribers) = self.inner.subscribers.of_topic(&message.topic) else {
+        let Some(subscribers) = self.subscribers.of_topic(&message.topic) else {
             return;
         };
         let frame = message.framed();
@@ -29,10 +29,10 @@ impl Gossip {
         if ready.is_empty() {
             return;
         }
-        if let Err(reason) = self.inner.rates.check_sending(payer, frame.len(), ready.len()) {
+        if let Err(reason) = self.rates.check_sending(payer, frame.len(), ready.len()) {
             return drop_message(reason);
         }
-        let Some(message) = self.inner.pool.add(frame, Instant::now()) else { return drop_message(DropReason::Memory) };
+        let Some(message) = self.pool.add(frame, Instant::now()) else { return drop_message(DropReason::Memory) };
         for subscriber in ready {
             match subscriber.queue.push(&message) {
                 Ok(()) => drop(metrics.p2p.gossip_sent.inc()),
@@ -45,7 +45,7 @@ impl Gossip {
     /// has precedence.
     pub(super) fn forward_to_nodes(&self, message: &Published) {
         let bytes = message.to_bytes();
-        let cluster = &self.inner.context.cluster;
+        let cluster = &self.context.cluster;
         for other in cluster.nodes().others() {
             let gossip = Body::PeerGossip(PeerGossip { message: bytes.clone() });
             // The link counts the messages that it refuses.
@@ -59,7 +59,7 @@ impl Gossip {
         let message = self.read_message(gossip.message)?;
         let source = PeerId::from_bytes(&message.source).map_err(|_| InvalidMessage::Source)?;
         self.record(&message)?;
-        let payer = (!self.inner.trusted.contains(&source)).then(|| Payer { peer: peer_key(&source), address: None });
+        let payer = (!self.trusted.contains(&source)).then(|| Payer { peer: peer_key(&source), address: None });
         self.deliver(&message, payer, &[source]);
         Ok(())
     }

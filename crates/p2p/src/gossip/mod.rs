@@ -66,13 +66,8 @@ const MEMORY_PER_SUBSCRIPTION: usize = 16 << 10;
 /// Time in which a peer must replace a stream that the relay has ended.
 const REOPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The gossipsub service of a node; clones share it.
-#[derive(Clone)]
+/// The gossipsub service of a node.
 pub struct Gossip {
-    inner: Arc<Inner>,
-}
-
-struct Inner {
     topics: Topics,
     /// Trusted peers, which have no rate limit.
     trusted: Arc<[PeerId]>,
@@ -91,13 +86,13 @@ struct Inner {
 impl Gossip {
     /// Starts without subscribers.
     #[must_use]
-    pub fn start(config: &Config, connections: Arc<Connections>, context: Context) -> Self {
+    pub fn start(config: &Config, connections: Arc<Connections>, context: Context) -> Arc<Self> {
         let gossip = &config.p2p.gossip;
         let metrics = &context.metrics;
         let subscriptions = config.memory.part(MEMORY_PER_SUBSCRIPTION, usize::MAX);
         let (node_queue, queued) = NodeQueue::new(metrics.clone());
         context.cluster.services.gossip.fill(Arc::new(node_queue));
-        let inner = Inner {
+        let this = Arc::new(Self {
             subscribers: Subscribers::new(subscriptions, connections.clone(), metrics.clone()),
             topics: Topics::new(&gossip.topics),
             trusted: config.p2p.trusted.as_slice().into(),
@@ -108,24 +103,23 @@ impl Gossip {
             pool: MessagePool::new(gossip.queue_kib.get() as usize, &metrics.p2p.gossip_waiting_bytes),
             connections,
             context,
-        };
-        let this = Self { inner: Arc::new(inner) };
+        });
         let receiver = this.clone();
         let swept = this.clone();
-        this.inner.context.spawn_named("gossip of nodes", async move { receiver.deliver_queued(queued).await });
-        this.inner.context.spawn_every(SWEEP_INTERVAL, "gossip upkeep", move || {
+        this.context.spawn_named("gossip of nodes", async move { receiver.deliver_queued(queued).await });
+        this.context.spawn_every(SWEEP_INTERVAL, "gossip upkeep", move || {
             let now = Instant::now();
-            swept.inner.seen.sweep(now);
-            swept.inner.requested.sweep(now);
-            swept.inner.pool.expire(now);
+            swept.seen.sweep(now);
+            swept.requested.sweep(now);
+            swept.pool.expire(now);
         });
         this
     }
 
     /// Subscribes at a peer that supports these protocols, if gossipsub is among them. Earlier releases of rust-libp2p
     /// open a stream only to send something, and publish only to peers that have subscribed.
-    pub fn identified(&self, connection: &Arc<Connection>, protocols: &[StreamProtocol]) {
-        if connection.relayed || self.inner.subscribers.contains(&connection.peer) {
+    pub fn identified(self: &Arc<Self>, connection: &Arc<Connection>, protocols: &[StreamProtocol]) {
+        if connection.relayed || self.subscribers.contains(&connection.peer) {
             return;
         }
         if let Some(protocol) = PROTOCOLS.into_iter().find(|protocol| protocols.contains(protocol)) {
@@ -135,12 +129,12 @@ impl Gossip {
 
     /// Adds a connection of a peer that speaks gossipsub. The relay opens a stream of this version to a new peer. Returns
     /// `None` if the connection has ended.
-    fn add(&self, connection: &Arc<Connection>, protocol: StreamProtocol) -> Option<Arc<Subscriber>> {
-        let (subscriber, is_new) = self.inner.subscribers.add(connection)?;
+    fn add(self: &Arc<Self>, connection: &Arc<Connection>, protocol: StreamProtocol) -> Option<Arc<Subscriber>> {
+        let (subscriber, is_new) = self.subscribers.add(connection)?;
         if is_new {
             let this = self.clone();
             let subscriber = subscriber.clone();
-            self.inner.context.spawn(async move { this.write(protocol, &subscriber).await });
+            self.context.spawn(async move { this.write(protocol, &subscriber).await });
         }
         Some(subscriber)
     }
@@ -148,7 +142,7 @@ impl Gossip {
     /// Handles a stream of one of [`PROTOCOLS`]. If the relay ends it and the peer opens no other, the connection is closed:
     /// js-libp2p would stay connected, and publish nothing any more.
     pub async fn handle(
-        self,
+        self: Arc<Self>,
         connection: Arc<Connection>,
         protocol: StreamProtocol,
         stream: Stream,
@@ -163,11 +157,11 @@ impl Gossip {
             Err(refusal) => refusal,
         };
         let reopened = subscriber.stream_opened.notified();
-        let metrics = &self.inner.context.metrics;
+        let metrics = &self.context.metrics;
         metrics.refuse(&metrics.p2p.streams_refused, &refusal, None);
         if tokio::time::timeout(REOPEN_TIMEOUT, reopened).await.is_err() {
             tracing::debug!(?refusal, "disconnecting peer {}, whose gossipsub stream was ended", connection.peer);
-            self.inner.connections.close(connection.id).await;
+            self.connections.close(connection.id).await;
         }
         Ok(())
     }
@@ -175,17 +169,17 @@ impl Gossip {
     /// Whether the peer has subscriptions, and gets its messages on this connection.
     #[must_use]
     pub fn is_subscribed(&self, connection: &Connection) -> bool {
-        self.inner.subscribers.is_subscribed(connection)
+        self.subscribers.is_subscribed(connection)
     }
 
     /// Removes a connection that has ended.
     pub fn disconnected(&self, connection: &Connection) {
-        self.inner.subscribers.remove(connection);
+        self.subscribers.remove(connection);
     }
 
     /// Delivers messages from other nodes to the peers of this node.
     async fn deliver_queued(&self, mut queued: mpsc::Receiver<QueuedMessage>) {
-        let metrics = &self.inner.context.metrics;
+        let metrics = &self.context.metrics;
         while let Some((gossip, _permit)) = queued.recv().await {
             if let Err(refusal) = self.deliver_from_node(gossip) {
                 metrics.refuse(&metrics.p2p.gossip_refused, &refusal, None);

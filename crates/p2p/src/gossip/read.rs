@@ -65,7 +65,7 @@ impl Gossip {
         subscriber: &Arc<Subscriber>,
         mut stream: Stream,
     ) -> Result<(), StreamRefusal> {
-        let metrics = &self.inner.context.metrics;
+        let metrics = &self.context.metrics;
         // An invalid RPC is charged like a message.
         let charge = || self.charge(connection, 0).unwrap_or_default();
         loop {
@@ -105,7 +105,7 @@ impl Gossip {
                 advise(TOO_LARGE);
                 Err(SkipReason::TooLarge)
             }
-            _ => self.inner.large_rpcs.try_acquire_many(kib(length).get()).map(Some).map_err(|_| SkipReason::Memory),
+            _ => self.large_rpcs.try_acquire_many(kib(length).get()).map(Some).map_err(|_| SkipReason::Memory),
         }
     }
 
@@ -120,8 +120,8 @@ impl Gossip {
 
     /// Handles an RPC. Fails if too many messages of the peer have been refused.
     fn handle_rpc(&self, connection: &Connection, subscriber: &Arc<Subscriber>, rpc: Rpc) -> Result<(), StreamRefusal> {
-        let metrics = &self.inner.context.metrics;
-        let (topics, subscribers) = (&self.inner.topics, &self.inner.subscribers);
+        let metrics = &self.context.metrics;
+        let (topics, subscribers) = (&self.topics, &self.subscribers);
         for Subscription { subscribe, topic } in rpc.subscriptions {
             let payer = connection.limit_key().filter(|_| !self.is_trusted(connection));
             if !subscribe {
@@ -154,14 +154,14 @@ impl Gossip {
         let length = bytes.len();
         let read = self.read_message(bytes);
         // Peers also pass on messages that the relay already has from others. They are not charged for these.
-        if read.as_ref().is_ok_and(|message| self.inner.seen.contains(message)) {
+        if read.as_ref().is_ok_and(|message| self.seen.contains(message)) {
             return Err(Refused::Invalid(InvalidMessage::Duplicate));
         }
         self.charge(connection, length).map_err(Refused::OverRate)?;
         let message = read.map_err(Refused::Invalid)?;
         let source = signature::signer(&message).ok_or(Refused::Invalid(InvalidMessage::Signature))?;
         self.record(&message).map_err(Refused::Invalid)?;
-        self.inner.context.metrics.p2p.gossip_received.inc();
+        self.context.metrics.p2p.gossip_received.inc();
         connection.record_use(time::monotonic());
         let payer = (!self.is_trusted(connection)).then(|| connection.into());
         self.deliver(&message, payer, &[source, connection.peer]);
@@ -177,8 +177,8 @@ impl Gossip {
             MessageError::Topic => advise("a message has no topic, or several. Publish each on one topic"),
             MessageError::Malformed => {}
         })?;
-        if !self.inner.topics.forwards(&message.topic) {
-            self.inner.topics.warn(&message.topic);
+        if !self.topics.forwards(&message.topic) {
+            self.topics.warn(&message.topic);
             return Err(InvalidMessage::Topic);
         }
         Ok(message)
@@ -186,16 +186,16 @@ impl Gossip {
 
     /// Charges a message of `length` bytes to the peer's rate limits.
     fn charge(&self, connection: &Connection, length: usize) -> Result<(), OverRate> {
-        if self.is_trusted(connection) { Ok(()) } else { self.inner.rates.check_message(connection, length) }
+        if self.is_trusted(connection) { Ok(()) } else { self.rates.check_message(connection, length) }
     }
 
     pub(super) fn is_trusted(&self, connection: &Connection) -> bool {
-        self.inner.trusted.contains(&connection.peer)
+        self.trusted.contains(&connection.peer)
     }
 
     /// Records a message. Fails if it has arrived before.
     pub(super) fn record(&self, message: &Published) -> Result<(), InvalidMessage> {
-        if self.inner.seen.insert(message, Instant::now()) { Ok(()) } else { Err(InvalidMessage::Duplicate) }
+        if self.seen.insert(message, Instant::now()) { Ok(()) } else { Err(InvalidMessage::Duplicate) }
     }
 }
 

@@ -23,14 +23,13 @@ impl Gossip {
     /// Requests the announced messages on the relay's topics that have not arrived (IWANT). Applications may derive ids in
     /// ways that the relay does not know, so it also remembers what it has asked each peer for.
     pub(super) fn request(&self, connection: &Connection, subscriber: &Subscriber, announced: &[Announced]) {
-        let inner = &self.inner;
         let now = Instant::now();
         let mut bytes = 0;
-        let on_topics = announced.iter().filter(|announced| inner.topics.forwards(&announced.topic));
-        let ids = on_topics.flat_map(|announced| &announced.ids).filter(|id| !inner.seen.contains_id(id));
+        let on_topics = announced.iter().filter(|announced| self.topics.forwards(&announced.topic));
+        let ids = on_topics.flat_map(|announced| &announced.ids).filter(|id| !self.seen.contains_id(id));
         let missing = ids.filter(|id| {
             let is_new =
-                bytes + id.len() <= MAX_REQUEST_BYTES && inner.requested.insert_request(&connection.peer, id, now);
+                bytes + id.len() <= MAX_REQUEST_BYTES && self.requested.insert_request(&connection.peer, id, now);
             bytes += if is_new { id.len() } else { 0 };
             is_new
         });
@@ -38,11 +37,11 @@ impl Gossip {
         if missing.is_empty() {
             return;
         }
-        let metrics = &inner.context.metrics;
+        let metrics = &self.context.metrics;
         let frame = pubsub::request_rpc(missing);
         let payer = (!self.is_trusted(connection)).then(|| connection.into());
-        let queued = inner.rates.check_sending(payer, frame.len(), 1).and_then(|()| {
-            let request = inner.pool.add(frame.into(), now).ok_or(DropReason::Memory)?;
+        let queued = self.rates.check_sending(payer, frame.len(), 1).and_then(|()| {
+            let request = self.pool.add(frame.into(), now).ok_or(DropReason::Memory)?;
             subscriber.queue.push(&request)
         });
         queued.unwrap_or_else(|reason| reason.count(metrics));

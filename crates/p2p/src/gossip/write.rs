@@ -34,14 +34,14 @@ impl Gossip {
     /// newer one or this one ends, until the last has ended.
     pub(super) async fn write(&self, protocol: StreamProtocol, subscriber: &Subscriber) {
         while !subscriber.queue.is_closed() {
-            let Some(connection) = self.inner.subscribers.connection_of(&subscriber.peer) else {
+            let Some(connection) = self.subscribers.connection_of(&subscriber.peer) else {
                 // The connection is closed, but not yet removed. Its removal wakes this task, and then there is another
                 // one or the queue is closed.
                 subscriber.connections_changed.notified().await;
                 continue;
             };
             let replaced = async {
-                while self.inner.subscribers.is_used(&connection) {
+                while self.subscribers.is_used(&connection) {
                     subscriber.connections_changed.notified().await;
                 }
             };
@@ -82,7 +82,7 @@ impl Gossip {
         while !subscriber.has_subscriptions() {
             tokio::time::sleep(RETRY_DELAY).await;
         }
-        self.inner.connections.close(connection.id).await;
+        self.connections.close(connection.id).await;
         std::future::pending().await
     }
 
@@ -95,7 +95,7 @@ impl Gossip {
     ) -> io::Result<()> {
         let queue = &subscriber.queue;
         let announcement = || subscriber.subscriptions.lock().next_rpc();
-        subscriber.subscriptions.lock().announce_all(&self.inner.topics.names);
+        subscriber.subscriptions.lock().announce_all(&self.topics.names);
         pause_if_slow(queue, stream.write_all(&announcement().unwrap_or_default())).await?;
         // The boxes keep these rare cases out of the task of each subscriber.
         let is_rust = || Box::pin(is_rust_libp2p(connection));
@@ -114,7 +114,7 @@ impl Gossip {
             };
             if frame.len() > max_for_rust && is_rust().await {
                 advise(TOO_LARGE_FOR_RUST);
-                DropReason::TooLarge.count(&self.inner.context.metrics);
+                DropReason::TooLarge.count(&self.context.metrics);
                 continue;
             }
             if is_one_shot {

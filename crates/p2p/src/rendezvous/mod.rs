@@ -45,13 +45,8 @@ const MAX_RESPONSES_KIB: usize = 64 << 10;
 /// Most pages that a node awaits from others. So many of the largest fill half of a link's queue.
 const MAX_REMOTE_PAGES: usize = 4;
 
-/// The registrations of a node; clones share them.
-#[derive(Clone)]
+/// The registrations of a node.
 pub struct Rendezvous {
-    inner: Arc<Inner>,
-}
-
-struct Inner {
     config: P2pConfig,
     table: ReplicatedTable<Registration>,
     requests: AddressLimiter,
@@ -69,9 +64,9 @@ impl Rendezvous {
     ///
     /// # Errors
     /// When the store fails.
-    pub async fn open(config: &Config, records: Arc<dyn Records>, context: Context) -> Result<Self, StoreError> {
+    pub async fn open(config: &Config, records: Arc<dyn Records>, context: Context) -> Result<Arc<Self>, StoreError> {
         let tracked = config.limits.tracked_addresses;
-        let inner = Arc::new(Inner {
+        let this = Arc::new(Self {
             config: config.p2p.clone(),
             table: ReplicatedTable::open(records, config.p2p.registrations_bytes, context.clone()).await?,
             requests: AddressLimiter::per_minute(config.p2p.address_rate, tracked),
@@ -81,13 +76,12 @@ impl Rendezvous {
             cluster: context.cluster.clone(),
             metrics: context.metrics.clone(),
         });
-        let this = Self { inner };
-        context.cluster.services.rendezvous_owner.fill(Arc::new(this.clone()));
+        context.cluster.services.rendezvous_owner.fill(this.clone());
         Ok(this)
     }
 
     /// Applies reloaded limits.
     pub fn reconfigure(&self, config: &Config) {
-        self.inner.requests.set_rate(config.p2p.address_rate);
+        self.requests.set_rate(config.p2p.address_rate);
     }
 }

@@ -112,14 +112,14 @@ impl Rendezvous {
     /// # Errors
     /// The limit that is reached.
     pub(super) async fn check_at_owners(&self, registration: &Registration) -> Result<(), RendezvousRefusal> {
-        let view = self.inner.cluster.nodes();
-        let table = &self.inner.table;
+        let view = self.cluster.nodes();
+        let table = &self.table;
         let owners = in_view(&view);
         let first = holders(&registration.namespace, &view, &owners).first().map(|member| member.hash);
         let asked = [first, of_peer(&registration.peer, &owners)];
         let asked = view.others().filter(|member| asked.contains(&Some(member.hash)));
         let check = Body::RendezvousCheck(registration.encode());
-        let mut answers = self.inner.cluster.links.ask_each(asked, &check, NODE_TIMEOUT);
+        let mut answers = self.cluster.links.ask_each(asked, &check, NODE_TIMEOUT);
         let mut result = Ok(());
         while let Some((node, answer)) = answers.next().await {
             let Ok(reply::Body::RendezvousVerdict(verdict)) = answer else { continue };
@@ -132,7 +132,7 @@ impl Rendezvous {
     /// Answers a discovery in a namespace from a node that has all of it. If no owner is settled and answers, the node
     /// with most of the namespace does: after a change of members that is a former owner.
     pub(super) async fn discover_at_owners(&self, namespace: &str, question: &RendezvousDiscover) -> Option<Bytes> {
-        let cluster = &self.inner.cluster;
+        let cluster = &self.cluster;
         let view = cluster.nodes();
         let holders = holders(namespace, &view, &in_view(&view));
         for holder in holders.iter().filter(|holder| cluster.index.is_settled(Topic::Registrations, &holder.run)) {
@@ -155,11 +155,11 @@ impl Rendezvous {
     }
 
     async fn discover_at(&self, node: &NodeRun, question: &RendezvousDiscover) -> Option<RendezvousFound> {
-        let cluster = &self.inner.cluster;
+        let cluster = &self.cluster;
         if *node == cluster.me {
             return Some(self.discover_here(question));
         }
-        let _permit = self.inner.remote_pages.acquire().await.ok()?;
+        let _permit = self.remote_pages.acquire().await.ok()?;
         match cluster.links.ask(node, Body::RendezvousDiscover(question.clone()), NODE_TIMEOUT).await {
             Ok(reply::Body::RendezvousFound(found)) => Some(found),
             _ => None,
@@ -176,7 +176,7 @@ impl Rendezvous {
         };
         let Ok(peer) = PeerId::from_bytes(&question.peer) else { return RendezvousFound::default() };
         let (page, cookie, registrations) = {
-            let table = self.inner.table.lock();
+            let table = self.table.lock();
             let format = table.format_for(&peer, signs, namespace);
             // A cookie for records in another format is ignored, because the peer could not read those.
             let cookie = Cookie::decode(&question.cookie, namespace).ok().filter(|(_, known)| *known == format);
@@ -194,13 +194,9 @@ impl Rendezvous {
     }
 
     fn verdict(&self, registration: &Registration) -> RendezvousVerdict {
-        let table = self.inner.table.lock();
+        let table = self.table.lock();
         RendezvousVerdict {
-            limit: table
-                .check_limits(registration, &self.inner.config)
-                .err()
-                .map_or("", |limit| limit.label())
-                .to_owned(),
+            limit: table.check_limits(registration, &self.config).err().map_or("", |limit| limit.label()).to_owned(),
             replaced: table.get(&registration.key()).map(|replaced| replaced.encode()),
         }
     }
@@ -216,7 +212,7 @@ impl FrameHandler for Rendezvous {
             _ => None,
         };
         let malformed = || reply::Body::Failed("the registration is malformed".to_owned());
-        self.inner.cluster.links.reply(from, ask, answer.unwrap_or_else(malformed));
+        self.cluster.links.reply(from, ask, answer.unwrap_or_else(malformed));
     }
 
     fn link_up(&self, _: &NodeRun) {}
@@ -279,7 +275,7 @@ mod tests {
         context.cluster.view = watch::channel(Arc::new(view(|_| {}))).1;
         let dropped = context.metrics.dropped.get_or_create(&Dropped { queue: "rendezvous", reason: "full" }).clone();
         let rendezvous = Rendezvous::open(&config, Arc::new(MemoryRecords::new(1 << 20)), context).await.unwrap();
-        let table = &rendezvous.inner.table;
+        let table = &rendezvous.table;
         table.store(&Member::test("b", 1).run, (0..20).map(|_| tombstone().encode()).collect());
         assert_eq!((table.lock().size().0, dropped.get()), (11, 9));
     }

@@ -31,7 +31,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 impl Rendezvous {
     /// Handles a stream of [`super::RENDEZVOUS`]. Most clients send one request on it; go-libp2p-rendezvous repeats its
     /// discovery on it every few minutes.
-    pub async fn handle(self, connection: Arc<Connection>, mut stream: Stream) -> Result<(), StreamRefusal> {
+    pub async fn handle(self: Arc<Self>, connection: Arc<Connection>, mut stream: Stream) -> Result<(), StreamRefusal> {
         let mut keep_alive = KeepAlive::new(&connection);
         let mut message = framing::in_time(framing::read(&mut stream, MAX_REQUEST_BYTES), REQUEST_TIMEOUT).await?.ok();
         while self.answer(&connection, message, &mut stream).await? {
@@ -46,7 +46,7 @@ impl Rendezvous {
             };
             keep_alive = KeepAlive::new(&connection);
         }
-        framing::respond(stream, None, REQUEST_TIMEOUT).await;
+        framing::respond(stream, &[], REQUEST_TIMEOUT).await;
         Ok(())
     }
 
@@ -57,7 +57,7 @@ impl Rendezvous {
         message: Option<Vec<u8>>,
         stream: &mut Stream,
     ) -> Result<bool, StreamRefusal> {
-        let metrics = &self.inner.metrics;
+        let metrics = &self.metrics;
         let (response, goes_on) = match message.map_or(Err(RequestError(None)), |message| read(&message)) {
             Ok(request) => (self.respond(connection, request).await, true),
             Err(RequestError(response)) => {
@@ -70,15 +70,15 @@ impl Rendezvous {
         let response = response.unwrap_or_default();
         // Held until the peer has read the response, so that slow readers cannot fill the memory.
         let kib = u32::try_from(response.len() >> 10).unwrap_or(u32::MAX);
-        let _permit = self.inner.responses.try_acquire_many(kib).map_err(|_| StreamRefusal::ResponsesFull)?;
+        let _permit = self.responses.try_acquire_many(kib).map_err(|_| StreamRefusal::ResponsesFull)?;
         framing::write_at_pace(stream, &response, REQUEST_TIMEOUT).await.map_err(|_| StreamRefusal::Broken)?;
         Ok(goes_on)
     }
 
     async fn respond(&self, connection: &Connection, request: Request) -> Option<Vec<u8>> {
-        let metrics = &self.inner.metrics;
+        let metrics = &self.metrics;
         let address = connection.limit_key().filter(|_| !self.is_uncounted(connection, &request));
-        let rate = address.map_or(Ok(()), |address| self.inner.requests.check(address));
+        let rate = address.map_or(Ok(()), |address| self.requests.check(address));
         match request {
             Request::Register { namespace, record, ttl } => {
                 let result = match rate {
@@ -115,8 +115,8 @@ impl Rendezvous {
     fn is_uncounted(&self, connection: &Connection, request: &Request) -> bool {
         let Request::Register { namespace, .. } = request else { return false };
         let key = (namespace.as_str().into(), connection.peer);
-        let is_due = self.inner.table.lock().get(&key).is_some_and(|registration| registration.is_due(time::now()));
-        is_due && self.inner.renewals.check(peer_key(&connection.peer)).is_ok()
+        let is_due = self.table.lock().get(&key).is_some_and(|registration| registration.is_due(time::now()));
+        is_due && self.renewals.check(peer_key(&connection.peer)).is_ok()
     }
 
     async fn register(
@@ -132,7 +132,6 @@ impl Rendezvous {
         }
         let format = peer_record::check(&record, &connection.peer)?;
         connection.record_format_probe.set(format);
-        let inner = &self.inner;
         let mut registration = Registration {
             stamp: Epoch::default(),
             namespace: namespace.into(),
@@ -147,14 +146,14 @@ impl Rendezvous {
             let _turn = connection.registering.lock().await;
             let at_owners = self.check_at_owners(&registration).await;
             // Checked and added under one lock, or two concurrent requests could both take the last room.
-            let mut table = inner.table.lock();
-            registration.stamp = inner.table.next_stamp(&mut table, &registration.key());
-            registration.account = at_owners.and_then(|()| table.check_limits(&registration, &inner.config))?;
+            let mut table = self.table.lock();
+            registration.stamp = self.table.next_stamp(&mut table, &registration.key());
+            registration.account = at_owners.and_then(|()| table.check_limits(&registration, &self.config))?;
             if !table.insert(registration.clone()) {
                 return Err(RendezvousRefusal::Failed);
             }
         }
-        inner.table.replicate(&registration).await.map_err(|_| RendezvousRefusal::Failed)?;
+        self.table.replicate(&registration).await.map_err(|_| RendezvousRefusal::Failed)?;
         connection.record_registration(time::monotonic().plus(Duration::from_secs(ttl)));
         tracing::debug!("peer {} registered under namespace '{namespace}'", connection.peer);
         Ok(ttl)
@@ -164,7 +163,7 @@ impl Rendezvous {
     /// its registrations since, on any connection and at any node.
     #[must_use]
     pub fn is_registered(&self, connection: &Connection) -> bool {
-        connection.has_registration(time::monotonic()) && self.inner.table.lock().usage(&connection.peer).live > 0
+        connection.has_registration(time::monotonic()) && self.table.lock().usage(&connection.peer).live > 0
     }
 
     /// Removes the registrations of a peer that has lost its admission, if it has made any on this connection.
@@ -173,7 +172,7 @@ impl Rendezvous {
             return;
         }
         let is_own = |entry: &Registration| entry.peer == connection.peer && !entry.is_tombstone();
-        let own = self.inner.table.lock().page(Epoch::default(), usize::MAX, is_own);
+        let own = self.table.lock().page(Epoch::default(), usize::MAX, is_own);
         for registration in own {
             self.unregister(connection, &registration.namespace).await;
         }
@@ -182,22 +181,21 @@ impl Rendezvous {
     /// Adds a tombstone even if there is no registration here, because one that another node has accepted may still
     /// arrive.
     async fn unregister(&self, connection: &Connection, namespace: &str) {
-        let inner = &self.inner;
         let tombstone = {
             let _turn = connection.registering.lock().await;
             let key = (namespace.into(), connection.peer);
             // This brings the registration here. Its tombstone then takes its place, whatever limit is reached.
             let _ = self.check_at_owners(&Registration::longest_tombstone(&key, time::now())).await;
-            let mut table = inner.table.lock();
-            let stamp = inner.table.next_stamp(&mut table, &key);
+            let mut table = self.table.lock();
+            let stamp = self.table.next_stamp(&mut table, &key);
             let account = connection.limit_key().map(Account::from);
-            let tombstone = table.tombstone(&key, stamp, account, &inner.config, time::now()).ok();
+            let tombstone = table.tombstone(&key, stamp, account, &self.config, time::now()).ok();
             tombstone.filter(|tombstone| table.insert(tombstone.clone()))
         };
         if let Some(tombstone) = tombstone {
             // The protocol has no response for errors here. If no node has made the tombstone durable and this one
             // restarts, the registration is back until it expires.
-            let _ = inner.table.replicate(&tombstone).await;
+            let _ = self.table.replicate(&tombstone).await;
         }
     }
 
@@ -208,7 +206,7 @@ impl Rendezvous {
         limit: Option<u64>,
         cookie: Option<&[u8]>,
     ) -> Result<Vec<u8>, RendezvousRefusal> {
-        if namespace.is_none() && !self.inner.config.lists_all {
+        if namespace.is_none() && !self.config.lists_all {
             return Err(RendezvousRefusal::AllNamespaces);
         }
         let cookie = cookie.unwrap_or_default();
@@ -252,14 +250,14 @@ mod tests {
     use waystation_observe::metrics::Dropped;
     use waystation_store::MemoryRecords;
 
-    async fn rendezvous() -> Rendezvous {
+    async fn rendezvous() -> Arc<Rendezvous> {
         let (config, records) = (Config::from_pairs([]).unwrap(), Arc::new(MemoryRecords::new(1 << 20)));
         Rendezvous::open(&config, records, context()).await.unwrap()
     }
 
     #[tokio::test]
     async fn registrations_are_fetched_from_a_node_that_announces_its_start() {
-        let (table, other) = (rendezvous().await.inner.table.clone(), Member::test("b", 1).run);
+        let (table, other) = (rendezvous().await.table.clone(), Member::test("b", 1).run);
         assert!(!table.is_fetching(&other));
         table.frame(&other, 0, Registration::invitation());
         assert!(table.is_fetching(&other));
@@ -316,10 +314,10 @@ mod tests {
             rendezvous.respond(&connection, request).await.unwrap()
         };
         let make_due = || {
-            let mut table = rendezvous.inner.table.lock();
+            let mut table = rendezvous.table.lock();
             let key: (Arc<str>, PeerId) = ("x".into(), connection.peer);
             let mut registration = (**table.get(&key).unwrap()).clone();
-            registration.stamp = rendezvous.inner.table.next_stamp(&mut table, &key);
+            registration.stamp = rendezvous.table.next_stamp(&mut table, &key);
             registration.expires = time::now().plus(DEFAULT_TTL / 2);
             assert!(table.insert(registration));
         };

@@ -3,32 +3,23 @@
 use std::time::Duration;
 
 use waystation_domain::clock::{Epoch, MAX_CLOCK_LEAD, Millis};
+use waystation_observe::refusals;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Rejection {
-    /// It is malformed, or this release does not know its format.
-    #[error("it makes no sense to this release")]
-    Malformed,
-    /// Its stamp or its expiry is too far in the future.
-    #[error("by the clock of this node it was made, or ends, too far in the future: look at the clocks of both")]
-    Future,
-    /// It expired more than [`MAX_CLOCK_LEAD`] ago.
-    #[error("by the clock of this node it ended long ago: look at the clocks of both")]
-    Stale,
-    /// It expired less than [`MAX_CLOCK_LEAD`] ago.
-    #[error("it has ended")]
-    Expired,
-}
-
-impl Rejection {
-    #[must_use]
-    pub fn label(self) -> &'static str {
-        match self {
-            Self::Malformed => "malformed",
-            Self::Future => "ahead",
-            Self::Stale => "behind",
-            Self::Expired => "ended",
-        }
+refusals! {
+    #[derive(thiserror::Error)]
+    pub enum Rejection {
+        /// It is malformed, or this release does not know its format.
+        #[error("it makes no sense to this release")]
+        Malformed = "malformed";
+        /// Its stamp or its expiry is too far in the future.
+        #[error("by the clock of this node it was made, or ends, too far in the future: look at the clocks of both")]
+        Future = "ahead";
+        /// It expired more than [`MAX_CLOCK_LEAD`] ago.
+        #[error("by the clock of this node it ended long ago: look at the clocks of both")]
+        Stale = "behind";
+        /// It expired less than [`MAX_CLOCK_LEAD`] ago.
+        #[error("it has ended")]
+        Expired = "ended";
     }
 }
 

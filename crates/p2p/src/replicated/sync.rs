@@ -10,6 +10,7 @@ use waystation_cluster::proto::frame::Body;
 use waystation_cluster::view::View;
 use waystation_domain::clock::{Epoch, Millis};
 use waystation_domain::ids::NodeRun;
+use waystation_observe::refusals::Refusal;
 use waystation_observe::work::Work;
 use waystation_platform::time;
 
