@@ -27,7 +27,7 @@ use super::ports::Port;
 use super::quota::UserDigest;
 use super::refusal::TurnRefusal;
 use super::requests::{lifetime, optional, requested_family, seconds};
-use super::responses::{Attributes, Response, refuse_with};
+use super::responses::{Attributes, Response, refuse};
 use super::server::Server;
 use super::server_info::ServerInfo;
 use super::socket_io::{Io, Now};
@@ -142,20 +142,18 @@ impl Server {
         let server = request.and_then(|request| {
             nodes.open_server(|server| request.is_served(&server.ips) && reached_at(server).is_some())
         });
-        let mut refusal = TurnRefusal::Draining;
-        let mut attributes = Attributes::new();
-        if let Some(address) = server.and_then(reached_at) {
-            refusal = TurnRefusal::Redirected;
-            // RFC 8489 suggests a second address, of the other family. But libjuice takes the last one, and its machine
-            // may lack that family.
-            attributes.push(Box::new(AlternateServer::new(address)));
-            // libwebrtc signs with this nonce at the other node, and gives up if that refuses it. Over TCP, and behind
-            // many NATs, it comes from another port then.
-            let nonce = self.shared.nonces.make_for_all_ports(client.address, now.wall);
-            attributes.push(Box::new(Nonce::new(&nonce).ok()?));
-        }
-        self.shared.refuse(refusal);
-        refuse_with(message, refusal.code(), &attributes, Some(key))
+        let Some(address) = server.and_then(reached_at) else {
+            self.shared.refuse(TurnRefusal::Draining);
+            return refuse(message, TurnRefusal::Draining.code(), &[], Some(key));
+        };
+        // RFC 8489 suggests a second address, of the other family. But libjuice takes the last one, and its machine may
+        // lack that family.
+        let alternate = AlternateServer::new(address);
+        // libwebrtc signs with this nonce at the other node, and gives up if that refuses it. Over TCP, and behind many
+        // NATs, it comes from another port then.
+        let nonce = Nonce::new(&self.shared.nonces.make_for_all_ports(client.address, now.wall)).ok()?;
+        self.shared.refuse(TurnRefusal::Redirected);
+        refuse(message, TurnRefusal::Redirected.code(), &[&alternate, &nonce], Some(key))
     }
 
     /// The attributes of a success response that describe an allocation.

@@ -8,7 +8,7 @@ use stun_types::message::TransactionId;
 use waystation_config::TurnPassword;
 use waystation_domain::clock::Millis;
 
-use super::auth::{Credentials, Username};
+use super::auth::{Credentials, user_of};
 use super::client::Ingress;
 use super::family::Family;
 use super::own_clients::Announcement;
@@ -120,10 +120,9 @@ impl Allocation {
         }
     }
 
-    /// The user name that operators see: without the expiry, or whole if it names no user.
+    /// The user name that operators see.
     pub fn user(&self) -> &str {
-        let user = Username::parse(&self.username).map(|name| name.user);
-        user.filter(|user| !user.is_empty()).unwrap_or(&self.username)
+        user_of(&self.username)
     }
 
     /// Records where a signed request came in. Returns false if the ingress has changed and the request may be a

@@ -118,6 +118,11 @@ impl<'a> Username<'a> {
     }
 }
 
+/// The user name that operators see: without the expiry, or whole if it names no user.
+pub fn user_of(username: &str) -> &str {
+    Username::parse(username).map(|name| name.user).filter(|user| !user.is_empty()).unwrap_or(username)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

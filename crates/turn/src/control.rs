@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::auth::Username;
+use super::auth::user_of;
 use waystation_domain::clock::Millis;
 
 use super::allocation::Allocation;
@@ -65,11 +65,8 @@ impl Server {
     }
 
     pub(super) fn is_blocked(&self, client: &Client, username: &str) -> bool {
-        let user = Username::parse(username).map(|name| name.user).filter(|user| !user.is_empty()).unwrap_or(username);
-        self.shared
-            .blocklist
-            .get()
-            .is_some_and(|blocks| blocks.has_user(user) || blocks.has_address(client.address.ip()))
+        let blocks = self.shared.blocklist.get();
+        blocks.is_some_and(|blocks| blocks.has_user(user_of(username)) || blocks.has_address(client.address.ip()))
     }
 
     /// Ends allocations, and returns how many.

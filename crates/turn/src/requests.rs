@@ -11,7 +11,7 @@ use stun_types::attribute::{
     Attribute as _, AttributeFromRaw, AttributeStaticType, ErrorCode, MessageIntegrity, Nonce, Realm, Username,
     XorMappedAddress,
 };
-use stun_types::message::{BINDING, Message, MessageWrite, MessageWriteExt, MessageWriteVec, StunParseError};
+use stun_types::message::{BINDING, Message, MessageWriteExt, MessageWriteVec, StunParseError};
 use turn_types::attribute::{ChannelNumber, Lifetime, RequestedAddressFamily, XorPeerAddress};
 use turn_types::message::{ALLOCATE, CHANNEL_BIND, CREATE_PERMISSION, REFRESH};
 
@@ -69,7 +69,7 @@ impl Server {
 
     fn refuse_bad_request(&self, message: &Message<'_>) -> Option<Response> {
         self.shared.refuse(TurnRefusal::BadRequest);
-        refuse(message, ErrorCode::BAD_REQUEST, None)
+        refuse(message, ErrorCode::BAD_REQUEST, &[], None)
     }
 
     /// Makes a response for a client without valid credentials or nonce. Over UDP the address may be forged, so each
@@ -104,8 +104,7 @@ impl Server {
             self.shared.metrics.turn.bindings.inc();
             let mut response = Message::builder_success(message, MessageWriteVec::with_capacity(64));
             response.add_attribute(&XorMappedAddress::new(client.address, message.transaction_id())).ok()?;
-            response.add_fingerprint().ok()?;
-            Some(response.finish())
+            sign(response, None)
         })
     }
 
@@ -151,7 +150,7 @@ impl Server {
                 }
                 match code {
                     ErrorCode::UNAUTHORIZED => self.challenge(client, message, code, Some(&key), now),
-                    _ => refuse(message, code, Some(&key)),
+                    _ => refuse(message, code, &[], Some(&key)),
                 }
             }
         }
@@ -196,12 +195,9 @@ impl Server {
             if code == ErrorCode::BAD_REQUEST {
                 return self.refuse_bad_request(message);
             }
-            let nonce = self.shared.nonces.make(client.address, now.wall);
-            let mut response = Message::builder_error(message, MessageWriteVec::with_capacity(160));
-            response.add_attribute(&ErrorCode::builder(code).build().ok()?).ok()?;
-            response.add_attribute(&Realm::new(&self.shared.settings.config.realm).ok()?).ok()?;
-            response.add_attribute(&Nonce::new(&nonce).ok()?).ok()?;
-            sign(response, key)
+            let realm = Realm::new(&self.shared.settings.config.realm).ok()?;
+            let nonce = Nonce::new(&self.shared.nonces.make(client.address, now.wall)).ok()?;
+            refuse(message, code, &[&realm, &nonce], key)
         })
     }
 

@@ -57,21 +57,19 @@ pub fn refuse_unknown(message: &Message<'_>, key: Option<&Key>) -> Option<Respon
     if unknown.is_empty() {
         return None;
     }
-    let mut response = Message::builder_error(message, MessageWriteVec::with_capacity(128));
-    response.add_attribute(&ErrorCode::builder(ErrorCode::UNKNOWN_ATTRIBUTE).build().ok()?).ok()?;
-    response.add_attribute(&UnknownAttributes::new(&unknown)).ok()?;
-    sign(response, key)
+    refuse(message, ErrorCode::UNKNOWN_ATTRIBUTE, &[&UnknownAttributes::new(&unknown)], key)
 }
 
-pub fn refuse(message: &Message<'_>, code: Code, key: Option<&Key>) -> Option<Response> {
-    refuse_with(message, code, &Attributes::new(), key)
-}
-
-pub fn refuse_with(message: &Message<'_>, code: Code, attributes: &Attributes, key: Option<&Key>) -> Option<Response> {
-    let mut response = Message::builder_error(message, MessageWriteVec::with_capacity(128));
+pub fn refuse(
+    message: &Message<'_>,
+    code: Code,
+    attributes: &[&dyn AttributeWrite],
+    key: Option<&Key>,
+) -> Option<Response> {
+    let mut response = Message::builder_error(message, MessageWriteVec::with_capacity(160));
     response.add_attribute(&ErrorCode::builder(code).build().ok()?).ok()?;
     for attribute in attributes {
-        response.add_attribute(&**attribute).ok()?;
+        response.add_attribute(*attribute).ok()?;
     }
     sign(response, key)
 }
