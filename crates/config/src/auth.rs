@@ -8,7 +8,6 @@ use ipnet::IpNet;
 use super::auth_values::{Location, services, signing_secret, texts};
 use super::error::ConfigError;
 use super::issuers::{self, Issuer, JwksSource};
-use super::kind::Kind;
 use super::origin::LayerKind;
 use super::secret::Secret;
 use super::service_set::{Service, ServiceSet};
@@ -212,18 +211,14 @@ impl TokenSettings {
 }
 
 fn secret(values: &Values) -> Result<Option<Secret>, ConfigError> {
-    check::live(values, &table::AUTH_SECRET, &table::AUTH_SECRET_FILE, signing_secret, |contents| {
-        check::parsed(contents, signing_secret, Kind::SigningSecret)
-    })
+    check::live_secret(values, &table::AUTH_SECRET, &table::AUTH_SECRET_FILE, signing_secret)
 }
 
 fn secondary_secret(values: &Values) -> Result<Option<Secret>, ConfigError> {
     fn parse(bytes: &[u8]) -> Option<Secret> {
         if bytes.trim_ascii().is_empty() { Some(Secret::new(b"")) } else { signing_secret(bytes) }
     }
-    check::live(values, &table::AUTH_SECONDARY_SECRET, &table::AUTH_SECONDARY_SECRET_FILE, parse, |contents| {
-        check::parsed(contents, parse, Kind::SigningSecret)
-    })
+    check::live_secret(values, &table::AUTH_SECONDARY_SECRET, &table::AUTH_SECONDARY_SECRET_FILE, parse)
 }
 
 #[cfg(test)]

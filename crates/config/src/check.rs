@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use super::error::ConfigError;
-use super::kind::Kind;
 use super::secret::Secret;
 use super::setting::Setting;
 use super::table;
@@ -38,31 +37,9 @@ pub(super) fn secret(values: &Values, direct: &Setting, file: &Setting) -> Resul
     direct_or_file(values, direct, file, parse::secret)
 }
 
-/// Reads a secret like [`secret`]. One from a file is reloaded when the file changes.
-pub(super) fn live_secret(
-    values: &Values,
-    direct: &Setting,
-    file: &'static Setting,
-) -> Result<Option<Secret>, ConfigError> {
-    live(values, direct, file, parse::secret, |contents| parsed(contents, parse::secret, Kind::Secret))
-}
-
-/// Reads a secondary secret like [`live_secret`]. An empty file gives an empty secret: the old one is withdrawn.
-pub(super) fn live_secondary_secret(
-    values: &Values,
-    direct: &Setting,
-    file: &'static Setting,
-) -> Result<Option<Secret>, ConfigError> {
-    live(values, direct, file, parse_secondary, |contents| parsed(contents, parse_secondary, Kind::Secret))
-}
-
-fn parse_secondary(bytes: &[u8]) -> Option<Secret> {
-    if bytes.trim_ascii().is_empty() { Some(Secret::new(b"")) } else { parse::secret(bytes) }
-}
-
 /// Reads a token like [`live_secret`]. It has no minimum length, because another service issued it.
 pub(super) fn token(values: &Values, direct: &Setting, file: &'static Setting) -> Result<Option<Secret>, ConfigError> {
-    live(values, direct, file, parse_token, |contents| parsed(contents, parse_token, Kind::Token))
+    live_secret(values, direct, file, parse_token)
 }
 
 fn parse_token(bytes: &[u8]) -> Option<Secret> {
@@ -70,14 +47,17 @@ fn parse_token(bytes: &[u8]) -> Option<Secret> {
     parse::token(text).filter(|token| !token.expose().is_empty())
 }
 
-/// Reads a secret by `parse`. One from a file is made by `make`, also whenever the file changes.
-pub(super) fn live(
+/// Reads a secret by `parse`. One from a file is reloaded when the file changes.
+pub(super) fn live_secret(
     values: &Values,
     direct: &Setting,
     file: &'static Setting,
     parse: fn(&[u8]) -> Option<Secret>,
-    make: fn(&[Vec<u8>]) -> Result<Secret, Fault>,
 ) -> Result<Option<Secret>, ConfigError> {
+    let kind = direct.kind;
+    let make = move |contents: &[Vec<u8>]| {
+        contents.first().and_then(|bytes| parse(bytes)).ok_or_else(|| (0, format!("must hold {kind}")))
+    };
     match values.optional(file, parse::path)? {
         // Only a regular file can change; the contents of a pipe stay.
         Some(path) if path.is_file() && !values.is_given(direct) => {
@@ -85,10 +65,6 @@ pub(super) fn live(
         }
         _ => direct_or_file(values, direct, file, parse),
     }
-}
-
-pub(super) fn parsed(contents: &[Vec<u8>], parse: fn(&[u8]) -> Option<Secret>, kind: Kind) -> Result<Secret, Fault> {
-    contents.first().and_then(|bytes| parse(bytes)).ok_or_else(|| (0, format!("must hold {kind}")))
 }
 
 /// Reads the Noise key from its setting or from its file.
@@ -172,7 +148,7 @@ pub(super) fn ports(values: &Values) -> Vec<ConfigError> {
 pub(super) fn tcp_ports(values: &Values) -> Vec<(&'static str, SocketAddr)> {
     let mut settings =
         vec![&table::LISTEN_ADDR, &table::TLS_LISTEN_ADDR, &table::METRICS_ADDR, &table::GRPC_ADDR, &table::ADMIN_ADDR];
-    if values.required(&table::FEDERATION_ENABLED, parse::boolean).unwrap_or_default() {
+    if values.is_on(&table::FEDERATION_ENABLED) {
         settings.push(&table::FEDERATION_ADDR);
     }
     let valid = settings.into_iter().filter(|setting| !values.is_faulty(setting));
@@ -183,7 +159,7 @@ pub(super) fn tcp_ports(values: &Values) -> Vec<(&'static str, SocketAddr)> {
 
 /// Warnings about settings that will not have the effect that the operator expects.
 pub(super) fn without_effect(values: &Values) -> Vec<String> {
-    let is_on = |setting: &Setting| values.required(setting, parse::boolean).unwrap_or_default();
+    let is_on = |setting: &Setting| values.is_on(setting);
     let is_given = |setting: &Setting| values.is_given(setting);
     let gossips_here = values.address(&table::GOSSIP_ADDR).is_ok_and(|address| address.ip().is_loopback());
     let seeds = values.optional(&table::CLUSTER_SEEDS, parse::seeds).ok().flatten().unwrap_or_default();

@@ -1,6 +1,5 @@
 //! Configuration errors. All errors of a configuration are reported together, so that one run is enough to fix them.
 
-use std::fmt;
 use std::path::{Path, PathBuf};
 
 use super::origin::Origin;
@@ -277,22 +276,9 @@ impl ConfigError {
 }
 
 /// All errors of a configuration, printed one per line; never empty.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{}", Vec::from_iter(self.0.iter().map(ToString::to_string)).join("\n"))]
 pub struct ConfigErrors(pub Vec<ConfigError>);
-
-impl fmt::Display for ConfigErrors {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (i, error) in self.0.iter().enumerate() {
-            if i > 0 {
-                f.write_str("\n")?;
-            }
-            write!(f, "{error}")?;
-        }
-        Ok(())
-    }
-}
-
-impl std::error::Error for ConfigErrors {}
 
 impl From<ConfigError> for ConfigErrors {
     fn from(error: ConfigError) -> Self {

@@ -89,7 +89,6 @@ impl FederationAuth {
 /// Which settings have a value. An invalid value counts as one: it is already reported, and reporting its setting as
 /// missing would mislead.
 struct Given {
-    enabled: bool,
     secret: Option<&'static Setting>,
     files: usize,
     pins: bool,
@@ -100,7 +99,6 @@ impl Given {
     fn of(values: &Values) -> Self {
         let secrets = [&table::FEDERATION_SECRET, &table::FEDERATION_SECRET_FILE];
         Self {
-            enabled: values.required(&table::FEDERATION_ENABLED, parse::boolean).unwrap_or_default(),
             secret: secrets.into_iter().find(|setting| values.is_given(setting)),
             files: FILES.iter().filter(|setting| values.is_given(setting)).count(),
             pins: values.is_given(&table::FEDERATION_PINS),
@@ -142,7 +140,7 @@ impl Given {
             files.extend(values.optional(setting, parse::path)?.map(|path| (setting, path)));
         }
         // The files are read only if the federation is enabled.
-        if self.enabled && files.len() == FILES.len() {
+        if values.is_on(&table::FEDERATION_ENABLED) && files.len() == FILES.len() {
             let tls = reloaded("certificates of the federation", &files, FederationTls::from_files)?;
             return Ok(FederationAuth::Certificates { tls, pins });
         }
@@ -160,12 +158,11 @@ fn is_insecure(text: &str) -> Option<bool> {
 
 /// One error for each setting with an address that lies beyond `reach`.
 fn check_reach(values: &Values, reach: Reach) -> Vec<ConfigError> {
-    let is_enabled = values.required(&table::FEDERATION_ENABLED, parse::boolean).unwrap_or_default();
+    let is_enabled = values.is_on(&table::FEDERATION_ENABLED);
     let listens_there = values.address(&table::FEDERATION_ADDR).is_ok_and(|address| !address.ip().is_loopback());
     let peers = values.optional(&table::FEDERATION_PEERS, PeerUrl::parse_list).ok().flatten().unwrap_or_default();
-    let has_websocket = matches!(values.optional(&table::FEDERATION_WEBSOCKET, parse::boolean), Ok(Some(true)));
     let too_far = [
-        (&table::FEDERATION_WEBSOCKET, has_websocket && reach != Reach::Everywhere),
+        (&table::FEDERATION_WEBSOCKET, values.is_on(&table::FEDERATION_WEBSOCKET) && reach != Reach::Everywhere),
         (&table::FEDERATION_ADDR, listens_there && reach == Reach::Loopback),
         (&table::FEDERATION_PEERS, peers.iter().any(|peer| !reach.allows(peer))),
     ];

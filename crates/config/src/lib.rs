@@ -29,7 +29,6 @@ mod cluster;
 mod error;
 mod federation;
 mod federation_auth;
-mod from_files;
 mod ignored_variables;
 mod issuers;
 mod kind;
@@ -49,6 +48,7 @@ mod postgres;
 pub mod postgres_url;
 mod proxy_protocol;
 mod public_ips;
+mod read;
 mod redacted;
 mod reloadable;
 mod reservation_peers;
@@ -126,8 +126,6 @@ pub use turn::TurnConfig;
 pub use turn_users::{TurnPassword, TurnUsers};
 pub use waystation_platform::process_environment;
 
-use from_files::FromFiles;
-use telemetry::Telemetry;
 use values::Values;
 use waystation_outbound::Outbound;
 use waystation_security::peer_key::PeerKey;
@@ -266,12 +264,8 @@ impl Config {
         errors.extend(check::ports(&values));
         errors.extend(p2p::check_listen(&values));
         errors.extend(sources.unknown_guards());
-        let mut config = match FromFiles::read(&values, sources, cluster_secret, &mut errors) {
-            Some(from_files) if errors.is_empty() => {
-                Self::read(&values, from_files, sources).map_err(|error| ExplainedErrors::new(vec![error], &values))?
-            }
-            _ => return Err(ExplainedErrors::new(errors, &values)),
-        };
+        let mut config = Self::read(&values, sources, cluster_secret, errors)
+            .map_err(|errors| ExplainedErrors::new(errors.0, &values))?;
         config.notes.extend(config.open_services());
         config.notes.extend(outbound::unusable_proxy(sources));
         config.notes.extend(auth::notes(&values, config.auth.as_ref()));
@@ -294,65 +288,6 @@ impl Config {
     #[doc(hidden)]
     pub fn outbound(&self) -> Outbound {
         Outbound::new(self.outbound_roots.clone(), &self.sources.environment)
-    }
-
-    fn read(values: &Values, from_files: FromFiles, sources: &Sources) -> Result<Self, ConfigError> {
-        let postgres_notes = postgres::notes(values, from_files.postgres.as_ref());
-        Ok(Self {
-            services: services::read(values)?,
-            listen: values.address(&table::LISTEN_ADDR)?,
-            tls: from_files.tls,
-            data_dir: values.required(&table::DATA_DIR, parse::path)?,
-            storage: values.required(&table::STORAGE_BACKEND, StorageBackend::read)?,
-            postgres: from_files.postgres,
-            rocksdb: RocksConfig::read(values)?,
-            compaction_interval: typed::Typed::read(values, &table::COMPACTION_INTERVAL_SECS)?,
-            metrics: from_files.metrics,
-            log: LogConfig::read(values)?,
-            trace: TraceConfig::read(values, &Telemetry::of(&sources.environment))?,
-            admin: from_files.admin,
-            admin_roles: from_files.admin_roles,
-            outbound_roots: from_files.roots,
-            limits: Limits::read(values)?,
-            max_attachment_bytes: typed::Typed::read(values, &table::MAX_ATTACHMENT_BYTES)?,
-            attachment_ttl: typed::Typed::read(values, &table::ATTACHMENT_TTL_SECS)?,
-            rebalancing: values.required(&table::REBALANCING, parse::boolean)?,
-            fair_sharing: values.required(&table::FAIR_SHARING, parse::boolean)?,
-            overload_control: values.required(&table::OVERLOAD_CONTROL, parse::boolean)?,
-            federation_catch_up: values.required(&table::FEDERATION_CATCH_UP, parse::boolean)?,
-            memory: MemoryConfig::read(values)?,
-            auth: from_files.auth,
-            drain_timeout: values.duration(&table::DRAIN_TIMEOUT_SECS)?,
-            drain_delay: values.duration(&table::DRAIN_DELAY_SECS)?,
-            kubernetes: KubernetesConfig::read(values)?,
-            trusted_proxies: values.optional(&table::TRUSTED_PROXIES, parse::networks)?.unwrap_or_default(),
-            proxy_protocol: values.optional(&table::PROXY_PROTOCOL, proxy_protocol::policies)?.unwrap_or_default(),
-            client_ip_header: values.optional(&table::CLIENT_IP_HEADER, parse::name)?,
-            cors_origins: values.optional(&table::CORS_ORIGINS, parse::origins)?.unwrap_or_default(),
-            vault: VaultConfig::read(values)?,
-            push_access_token: from_files.push_access_token,
-            mailbox: MailboxConfig::read(values)?,
-            web_push: from_files.web_push,
-            p2p: P2pConfig::read(values)?,
-            p2p_key: from_files.p2p_key,
-            reservation_peers: from_files.reservation_peers,
-            gif: from_files.gif,
-            turn: from_files.turn,
-            noise: from_files.noise,
-            cluster: ClusterConfig::read(values, from_files.cluster_secret, from_files.secondary.cluster)?,
-            federation: FederationConfig::read(values, from_files.federation_auth, from_files.secondary.federation)?,
-            sources: sources.clone(),
-            origins: values.origins(),
-            shown: values.redacted(),
-            unknown_variables: sources.unknown_variables(),
-            notes: [
-                check::without_effect(values),
-                p2p::unusable_external(values),
-                postgres_notes,
-                Telemetry::of(&sources.environment).warnings(),
-            ]
-            .concat(),
-        })
     }
 }
 

@@ -65,7 +65,7 @@ fn everywhere(port: u16) -> Vec<Multiaddr> {
 /// for something else.
 pub(super) fn check_listen(values: &Values) -> Vec<ConfigError> {
     let is_faulty = [&table::P2P_LISTEN, &table::P2P_PORT].into_iter().any(|setting| values.is_faulty(setting));
-    let addresses = listen(values).ok().filter(|_| is_enabled(values) && !is_faulty).unwrap_or_default();
+    let addresses = listen(values).ok().filter(|_| values.is_on(&table::P2P_ENABLED) && !is_faulty).unwrap_or_default();
     let other = if values.is_given(&table::P2P_LISTEN) { table::P2P_LISTEN.name } else { table::P2P_PORT.name };
     let tcp = check::tcp_ports(values);
     let mut udp = Vec::from_iter(values.optional_address(&table::GOSSIP_ADDR).map(|at| (table::GOSSIP_ADDR.name, at)));
@@ -128,11 +128,7 @@ pub(super) fn unusable_external(values: &Values) -> Vec<String> {
         };
         Some(format!("no libp2p peer can dial {address} in RELAY_P2P_EXTERNAL_ADDRS: {reason}"))
     };
-    external.filter(|_| is_enabled(values)).into_iter().flatten().filter_map(warning).collect()
-}
-
-fn is_enabled(values: &Values) -> bool {
-    values.required(&table::P2P_ENABLED, parse::boolean).unwrap_or_default()
+    external.filter(|_| values.is_on(&table::P2P_ENABLED)).into_iter().flatten().filter_map(warning).collect()
 }
 
 fn without_id(address: &Multiaddr) -> Vec<Protocol<'_>> {

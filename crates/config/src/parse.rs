@@ -207,6 +207,12 @@ pub(super) fn secret(bytes: &[u8]) -> Option<Secret> {
     (bytes.len() >= MIN_SECRET_BYTES).then(|| Secret::new(bytes))
 }
 
+/// Parses a secondary secret. An empty file gives an empty secret, which means that there is none, so the setting that
+/// names the file may stay when the old secret is withdrawn.
+pub(super) fn secondary_secret(bytes: &[u8]) -> Option<Secret> {
+    if bytes.trim_ascii().is_empty() { Some(Secret::new(b"")) } else { secret(bytes) }
+}
+
 /// Parses a token that can follow `Bearer` in an HTTP header.
 pub(super) fn token(text: &str) -> Option<Secret> {
     text.bytes().all(|byte| byte.is_ascii_graphic()).then(|| Secret::new(text.as_bytes()))

@@ -17,17 +17,7 @@ impl Config {
     /// If the settings file cannot be read, or one of the two addresses is invalid.
     #[doc(hidden)]
     pub fn probe_address(sources: &Sources) -> Result<SocketAddr, ConfigErrors> {
-        let mut errors = Vec::new();
-        let layers = sources.layers(&mut errors);
-        let ports = [table::LISTEN_ADDR.name, table::METRICS_ADDR.name];
-        errors.retain(|error| match error {
-            ConfigError::File { .. } => true,
-            other => other.faulty_setting().is_some_and(|setting| ports.contains(&setting)),
-        });
-        if !errors.is_empty() {
-            return Err(ConfigErrors(errors));
-        }
-        let values = merge(layers, &[])?;
+        let values = values_of(sources, &[table::LISTEN_ADDR.name, table::METRICS_ADDR.name])?;
         match values.optional_address(&table::METRICS_ADDR) {
             // With port 0 the system chooses the port, which another process cannot know.
             Some(address) if address.port() != 0 => Ok(address),

@@ -9,59 +9,25 @@ use super::setting::Setting;
 use super::table;
 use super::values::Values;
 
-/// The secondary secrets that are set.
-#[derive(Debug)]
-pub(super) struct Secondary {
-    pub cluster: Option<Secret>,
-    pub federation: Option<Secret>,
+/// Reads the secondary secret of the cluster.
+pub(super) fn cluster(values: &Values) -> Result<Option<Secret>, ConfigError> {
+    let first = [&table::CLUSTER_SECRET, &table::CLUSTER_SECRET_FILE];
+    read(values, first, [&table::CLUSTER_SECONDARY_SECRET, &table::CLUSTER_SECONDARY_SECRET_FILE])
 }
 
-impl Secondary {
-    /// Reads the secondary secrets, and reports all errors together.
-    pub(super) fn read(values: &Values) -> Result<Self, Vec<ConfigError>> {
-        let cluster = read(
-            values,
-            [&table::CLUSTER_SECRET, &table::CLUSTER_SECRET_FILE],
-            [&table::CLUSTER_SECONDARY_SECRET, &table::CLUSTER_SECONDARY_SECRET_FILE],
-        );
-        let federation = read(
-            values,
-            [&table::FEDERATION_SECRET, &table::FEDERATION_SECRET_FILE],
-            [&table::FEDERATION_SECONDARY_SECRET, &table::FEDERATION_SECONDARY_SECRET_FILE],
-        );
-        match (cluster, federation) {
-            (Ok(cluster), Ok(federation)) => Ok(Self { cluster, federation }),
-            (cluster, federation) => Err([cluster.err(), federation.err()].into_iter().flatten().collect()),
-        }
-    }
+/// Reads the secondary secret of the federation.
+pub(super) fn federation(values: &Values) -> Result<Option<Secret>, ConfigError> {
+    let first = [&table::FEDERATION_SECRET, &table::FEDERATION_SECRET_FILE];
+    read(values, first, [&table::FEDERATION_SECONDARY_SECRET, &table::FEDERATION_SECONDARY_SECRET_FILE])
 }
 
 fn read(values: &Values, first: [&Setting; 2], [direct, file]: [&Setting; 2]) -> Result<Option<Secret>, ConfigError> {
-    let secret = check::direct_or_file(values, direct, file, Contents::parse)?.and_then(Contents::secret);
+    let secret = check::direct_or_file(values, direct, file, parse::secondary_secret)?;
+    let secret = secret.filter(|secret| !secret.expose().is_empty());
     if secret.is_some() {
         needs(values, &first, if values.is_given(direct) { direct } else { file })?
     }
     Ok(secret)
-}
-
-/// The value of the setting of a secondary secret.
-enum Contents {
-    /// An empty file means that there is none, so the setting that names it may stay when the old secret is withdrawn.
-    Withdrawn,
-    Secret(Secret),
-}
-
-impl Contents {
-    fn parse(bytes: &[u8]) -> Option<Self> {
-        if bytes.trim_ascii().is_empty() { Some(Self::Withdrawn) } else { parse::secret(bytes).map(Self::Secret) }
-    }
-
-    fn secret(self) -> Option<Secret> {
-        match self {
-            Self::Withdrawn => None,
-            Self::Secret(secret) => Some(secret),
-        }
-    }
 }
 
 /// Checks that one of the settings `first` gives a primary secret.

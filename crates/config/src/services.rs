@@ -5,7 +5,6 @@
 
 use super::error::ConfigError;
 use super::origin::{LayerKind, Origin};
-use super::parse;
 use super::service_set::{ALL, Service, ServiceSet};
 use super::setting::Setting;
 use super::table;
@@ -18,7 +17,7 @@ static SWITCHES: [(Service, &Setting); 2] =
 /// Reads the services that are listed, and not turned off by their own switch.
 pub(super) fn read(values: &Values) -> Result<ServiceSet, ConfigError> {
     let listed = values.required(&table::SERVICES, ServiceSet::parse)?;
-    let is_off = |service| SWITCHES.iter().any(|(of, switch)| *of == service && !is_on(values, switch));
+    let is_off = |service| SWITCHES.iter().any(|(of, switch)| *of == service && !values.is_on(switch));
     Ok(ServiceSet::of(|service| listed.has(service) && !is_off(service)))
 }
 
@@ -29,7 +28,7 @@ pub(super) fn apply(values: &mut Values) -> Vec<ConfigError> {
     let mut errors = Vec::new();
     for (service, switch) in SWITCHES {
         let Some(origin) = values.origin(switch).filter(|_| !values.is_faulty(switch)).cloned() else { continue };
-        match (listed.has(service), is_on(values, switch)) {
+        match (listed.has(service), values.is_on(switch)) {
             (true, false) => {
                 errors.push(ConfigError::ServiceSwitchedOff { service: service.name(), switch: switch.name, origin });
             }
@@ -44,7 +43,7 @@ pub(super) fn apply(values: &mut Values) -> Vec<ConfigError> {
             (true, true) | (false, false) => {}
         }
     }
-    if listed.has(Service::Turn) && !listed.has(Service::P2p) && is_on(values, &table::TURN_EXTERNAL) {
+    if listed.has(Service::Turn) && !listed.has(Service::P2p) && values.is_on(&table::TURN_EXTERNAL) {
         let external = values.origin(&table::TURN_EXTERNAL).map_or(table::TURN_EXTERNAL.name, |origin| &origin.name);
         let note = format!(
             "turn in {} has no effect: with {external}=true this node only gives credentials to libp2p peers, and p2p \
@@ -61,10 +60,6 @@ fn named(values: &Values) -> Option<(ServiceSet, Origin)> {
     let list = |text: &str| ServiceSet::parse(text).filter(|_| !text.eq_ignore_ascii_case(ALL));
     let listed = values.required(&table::SERVICES, list).ok().filter(|_| !values.is_faulty(&table::SERVICES))?;
     Some((listed, values.origin(&table::SERVICES)?.clone()))
-}
-
-fn is_on(values: &Values, switch: &Setting) -> bool {
-    values.required(switch, parse::boolean).unwrap_or_default()
 }
 
 #[cfg(test)]

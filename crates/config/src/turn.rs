@@ -9,7 +9,6 @@ use ipnet::IpNet;
 use rustls::ServerConfig;
 
 use super::error::ConfigError;
-use super::origin::LayerKind;
 use super::public_ips::PublicIps;
 use super::secret::Secret;
 use super::setting::Setting;
@@ -51,7 +50,7 @@ impl TurnConfig {
     pub(super) fn read(values: &Values) -> Result<Self, ConfigError> {
         let enabled = values.required(&table::TURN_ENABLED, parse::boolean)?;
         let is_external = values.required(&table::TURN_EXTERNAL, parse::boolean)?;
-        let secret = check::live_secret(values, &table::TURN_SECRET, &table::TURN_SECRET_FILE)?;
+        let secret = check::live_secret(values, &table::TURN_SECRET, &table::TURN_SECRET_FILE, parse::secret)?;
         let fixed_host = values.optional(&table::TURN_PUBLIC_HOST, parse::host)?;
         let is_host_fixed = fixed_host.is_some();
         let host = match fixed_host {
@@ -94,15 +93,13 @@ impl TurnConfig {
                 .is_some_and(|own| own == ip || own.is_unspecified() || ip.is_unspecified()),
             None => true,
         };
-        let origins = values.origins();
         for (setting, port, others) in ports {
-            let is_chosen = origins.get(setting.name).is_some_and(|origin| origin.layer != LayerKind::Default);
             let has_port = |other: &&&Setting| {
                 values
                     .optional_address(other)
                     .is_some_and(|address| Some(address.port()) == port && is_shared(address.ip()))
             };
-            if let Some(other) = others.iter().find(has_port).filter(|_| is_chosen) {
+            if let Some(other) = others.iter().find(has_port).filter(|_| values.is_chosen(setting)) {
                 return Err(ConfigError::SameAddress { one: setting.name, other: other.name });
             }
         }
@@ -148,8 +145,7 @@ pub(super) fn quota(values: &Values, setting: &Setting) -> Result<usize, ConfigE
 /// Reads the limit of a fixed user. All clients of a site often share one, so the default does not apply to it.
 pub(super) fn fixed_user_quota(values: &Values) -> Result<usize, ConfigError> {
     let setting = &table::TURN_USER_MAX_ALLOCATIONS;
-    let is_set = values.origin(setting).is_some_and(|origin| origin.layer != LayerKind::Default);
-    if is_set { quota(values, setting) } else { Ok(usize::MAX) }
+    if values.is_chosen(setting) { quota(values, setting) } else { Ok(usize::MAX) }
 }
 
 /// Reads the rate of requests from one address.
@@ -178,7 +174,7 @@ pub(super) fn peers(values: &Values, list: &Setting) -> Result<(Vec<IpNet>, Vec<
 /// Reads the secondary secret.
 pub(super) fn secondary_secret(values: &Values) -> Result<Option<Secret>, ConfigError> {
     let (direct, file) = (&table::TURN_SECONDARY_SECRET, &table::TURN_SECONDARY_SECRET_FILE);
-    let secret = check::live_secondary_secret(values, direct, file)?;
+    let secret = check::live_secret(values, direct, file, parse::secondary_secret)?;
     if secret.as_ref().is_some_and(|secret| !secret.expose().is_empty()) {
         let given = if values.is_given(direct) { direct } else { file };
         secondary::needs(values, &[&table::TURN_SECRET, &table::TURN_SECRET_FILE], given)?;

@@ -62,6 +62,11 @@ impl Values {
         origins
     }
 
+    /// Whether the value comes from another layer than the defaults.
+    pub(super) fn is_chosen(&self, setting: &Setting) -> bool {
+        !self.chosen_origins(setting).is_empty()
+    }
+
     /// The port of a socket address, if no layer but the defaults has set it.
     pub(super) fn default_port(&self, setting: &Setting) -> Option<u16> {
         let (origin, text) = self.given.get(&port_key(setting)).filter(|_| !self.is_faulty(setting))?;
@@ -104,6 +109,11 @@ impl Values {
         parse: impl FnOnce(&str) -> Option<T>,
     ) -> Result<T, ConfigError> {
         self.optional(setting, parse)?.ok_or_else(|| missing(setting))
+    }
+
+    /// Whether a switch is on. One without a valid value counts as off.
+    pub(super) fn is_on(&self, switch: &Setting) -> bool {
+        self.required(switch, parse::boolean).unwrap_or_default()
     }
 
     /// Returns a whole number.
