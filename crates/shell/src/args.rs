@@ -11,7 +11,7 @@ use http::HeaderValue;
 
 use crate::Environment;
 use crate::process::Failure;
-use crate::values::{MAX_INPUT_BYTES, as_pasted, path, ttl};
+use crate::values::{MAX_INPUT_BYTES, as_pasted, at_most, path, ttl};
 use waystation_client::dialer::{Relay, TokenSource};
 use waystation_client::mailbox_url::MailboxUrl;
 use waystation_crypto::identity::{ClientId, KeyError};
@@ -228,10 +228,6 @@ fn recipient(text: &str) -> Result<ClientId, String> {
         KeyError::IdForm => format!("{error}. The message itself comes from standard input or from --file"),
         other => other.to_string(),
     })
-}
-
-fn at_most<const BYTES: usize>(text: &str) -> Result<String, String> {
-    if text.len() <= BYTES { Ok(text.to_owned()) } else { Err(format!("give at most {BYTES} bytes")) }
 }
 
 fn attachment_id(text: &str) -> Result<AttachmentId, &'static str> {

@@ -26,6 +26,7 @@ use waystation_client::Observer;
 use waystation_client::assembly::Message;
 use waystation_client::dialer::{Dialer, GaveUp};
 use waystation_client::inbox::{Event, Inbox, Wanted};
+use waystation_client::outbox::INTERRUPTED;
 use waystation_client::reasons::explain;
 use waystation_client::requests::Request;
 use waystation_crypto::identity::ClientId;
@@ -299,10 +300,7 @@ impl Receiver {
         write: impl FnOnce(&Output) -> anyhow::Result<T> + Send + 'static,
     ) -> anyhow::Result<T> {
         let output = self.output.clone();
-        tokio::select! {
-            written = spawn_blocking(move || write(&output)) => written?,
-            () = after_grace(&self.stop) => Err(anyhow!("the command was interrupted")),
-        }
+        within_grace(&self.stop, spawn_blocking(move || write(&output))).await??
     }
 
     /// Writes a message, and acknowledges it only if that has succeeded.
@@ -342,17 +340,18 @@ async fn await_confirmation(
     closing: impl Future<Output = Result<(), GaveUp>>,
     stop: &CancellationToken,
 ) -> anyhow::Result<()> {
-    let closed = tokio::select! {
-        closed = timeout(CONFIRM_TIMEOUT, closing) => closed.map_err(|_| anyhow!("it does not answer")),
-        () = after_grace(stop) => Err(anyhow!("the command was interrupted")),
-    };
+    let closed = within_grace(stop, timeout(CONFIRM_TIMEOUT, closing)).await;
+    let closed = closed.and_then(|closed| closed.map_err(|_| anyhow!("it does not answer")));
     let context = "the relay has not confirmed that it has deleted the written messages, so they may come again";
     closed.and_then(|closed| Ok(closed?)).context(context)
 }
 
-async fn after_grace(stop: &CancellationToken) {
-    stop.cancelled().await;
-    sleep(SIGNAL_GRACE).await;
+/// Awaits `work`, and fails if it has not ended within the grace after a signal.
+async fn within_grace<T>(stop: &CancellationToken, work: impl Future<Output = T>) -> anyhow::Result<T> {
+    tokio::select! {
+        done = work => Ok(done),
+        () = async { stop.cancelled().await; sleep(SIGNAL_GRACE).await } => Err(anyhow!(INTERRUPTED)),
+    }
 }
 
 #[cfg(test)]

@@ -18,6 +18,11 @@ pub fn path(text: &str) -> Result<PathBuf, Infallible> {
     Ok(unquoted(text).into())
 }
 
+/// Parses a text of at most `BYTES` bytes.
+pub fn at_most<const BYTES: usize>(text: &str) -> Result<String, String> {
+    if text.len() <= BYTES { Ok(text.to_owned()) } else { Err(format!("give at most {BYTES} bytes")) }
+}
+
 /// Parses the lifetime of a token or a message, in seconds.
 pub fn ttl(text: &str) -> Result<u64, &'static str> {
     let ttl = seconds(unquoted(text)).filter(|ttl| (1..=MAX_TTL_SECS).contains(ttl));

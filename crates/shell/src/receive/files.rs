@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
+use anyhow::Context;
 use indicatif::DecimalBytes;
 use tokio::time::Instant;
 
-use super::{Receiver, SWEEP_INTERVAL, UNWRITTEN, after_grace};
+use super::{Receiver, SWEEP_INTERVAL, UNWRITTEN, within_grace};
 use crate::args::Discard;
 use crate::downloads::{Report, Stage, is_gone};
 use crate::exec::STREAM_PATIENCE;
@@ -66,10 +66,7 @@ impl Receiver {
             has_begun = true;
             self.blocking(|output| output.stdout.write(&end.unwrap_or_default())).await
         };
-        let copied = tokio::select! {
-            copied = copy => copied,
-            () = after_grace(&self.stop) => Err(anyhow!("the command was interrupted")),
-        };
+        let copied = within_grace(&self.stop, copy).await.flatten();
         transfers.close().await;
         match copied {
             Ok(()) => self.acknowledge(message),
