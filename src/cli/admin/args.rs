@@ -8,7 +8,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use waystation_admin::MAX_REASON_BYTES;
 use waystation_config::log_filter;
 use waystation_domain::spelling::{seconds, unquoted};
-use waystation_shell::values::path;
+use waystation_shell::values::{at_most, path};
 
 /// The admin port of a node with default settings.
 const DEFAULT_ADDRESS: &str = "127.0.0.1:9091";
@@ -22,7 +22,7 @@ pub struct AdminArgs {
     #[arg(long, global = true)]
     pub(super) json: bool,
     /// Why you do this, in up to 256 bytes. It is logged and kept with a block, so leave ids out
-    #[arg(long, global = true, value_name = "TEXT", value_parser = reason)]
+    #[arg(long, global = true, value_name = "TEXT", value_parser = at_most::<MAX_REASON_BYTES>)]
     pub(super) reason: Option<String>,
     #[command(subcommand)]
     pub(super) call: Call,
@@ -75,10 +75,6 @@ fn address(text: &str) -> Result<String, Infallible> {
 /// Reads a log filter likewise.
 fn filter(text: &str) -> Result<String, Infallible> {
     Ok(log_filter(text))
-}
-
-fn reason(text: &str) -> Result<String, String> {
-    (text.len() <= MAX_REASON_BYTES).then(|| text.to_owned()).ok_or(format!("give at most {MAX_REASON_BYTES} bytes"))
 }
 
 /// The commands.

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::bail;
 
+use super::AdminCli;
 use super::args::ClustersCommand;
-use super::print::{ago, bytes, printable};
-use super::{AdminCli, print_json};
+use super::print::{ago, bytes, last_error, printable};
 use crate::cli::url::check_port;
 use waystation_admin::names::label;
 use waystation_admin::proto::{
@@ -36,14 +36,10 @@ impl AdminCli {
     pub(super) async fn watch_clusters(&mut self) -> anyhow::Result<()> {
         let mut events = self.client.watch_peers(WatchPeersRequest {}).await?.into_inner();
         while let Some(event) = events.message().await? {
-            if self.json {
-                print_json(&event)?;
-                continue;
-            }
             let change = label(event.change().as_str_name(), "PEER_CHANGE_");
-            let cells = cells(&event.peer.unwrap_or_default());
-            let cells: Vec<_> = cells.into_iter().filter(|cell| !cell.is_empty()).collect();
-            say!("{change:<8} {}", printable(&cells.join("  ")));
+            let mut cells = cells(&event.peer.clone().unwrap_or_default());
+            cells.retain(|cell| !cell.is_empty());
+            self.print(&event, || format!("{change:<8} {}", cells.join("  ")))?;
         }
         bail!("the node has stopped")
     }
@@ -104,10 +100,7 @@ fn cells(cluster: &Peer) -> Vec<String> {
         most if most == 0 || is_down => String::new(),
         most => format!("{} of {}", bytes(cluster.bytes), bytes(most)),
     };
-    let error = match cluster.last_error_ms {
-        0 => String::new(),
-        at => format!("{} ago: {}", ago(at), cluster.last_error),
-    };
+    let error = last_error(cluster.last_error_ms, &cluster.last_error);
     let state = label(cluster.state().as_str_name(), "PEER_STATE_");
     let names = [&cluster.relay_id, &cluster.cluster_id, &cluster.region, &cluster.version].map(Clone::clone);
     let first = [format!("{}{added}", cluster.url), state, ago(cluster.since_ms)];

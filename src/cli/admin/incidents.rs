@@ -4,7 +4,7 @@
 use anyhow::bail;
 
 use super::print::{ago, bytes, duration, flag};
-use super::{AdminCli, print_json, undone};
+use super::{AdminCli, undone};
 use waystation_admin::proto::{
     BlockInfo, BlockRequest, ListBlocksRequest, ListSendersRequest, NodeFailure, PurgeSenderRequest,
     ReleaseNameRequest, UnblockRequest,
@@ -87,9 +87,7 @@ impl AdminCli {
                 }
                 return undone::check_nodes(&report.failures, "repeat the command when these nodes answer");
             }
-            if self.json {
-                print_json(&report)?;
-            }
+            self.print_progress(&report)?;
             bar.set_message(text);
         }
         bail!("the node ended before it was done")

@@ -2,7 +2,7 @@
 
 use super::AdminCli;
 use super::args::ServiceName;
-use super::print::{ago, bytes, duration, flag};
+use super::print::{ago, bytes, duration, flag, last_error};
 use super::unknown::Counts;
 use waystation_admin::proto::{
     GetConfigRequest, ListBackupsRequest, ListMailboxesRequest, ListMembersRequest, ListSessionsRequest,
@@ -82,10 +82,7 @@ impl AdminCli {
     pub(super) async fn tasks(&mut self) -> anyhow::Result<()> {
         let tasks = self.client.list_tasks(ListTasksRequest {}).await?.into_inner().tasks;
         self.list(&["task", "running", "started", "since", "errors", "last error"], &tasks, |task| {
-            let error = match task.last_error_ms {
-                0 => String::new(),
-                at => format!("{} ago: {}", ago(at), task.last_error),
-            };
+            let error = last_error(task.last_error_ms, &task.last_error);
             let numbers = (task.running.to_string(), task.started.to_string(), task.errors.to_string());
             vec![task.name.clone(), numbers.0, numbers.1, ago(task.since_ms), numbers.2, error]
         })

@@ -31,7 +31,6 @@ pub use status::DATABASE_UP;
 pub use verification::VerifyDisplay;
 
 use self::args::{AllocationsChange, BackupsCommand, Call, PurgeArgs};
-use self::print::Table;
 use self::unknown::Counts;
 use waystation_admin::proto::purge_mailbox_request::Mailbox;
 use waystation_admin::proto::{
@@ -148,6 +147,11 @@ impl AdminCli {
         Ok(())
     }
 
+    /// Prints a report of progress if the output is JSON. People get a progress bar instead.
+    fn print_progress<T: Serialize>(&self, report: &T) -> anyhow::Result<()> {
+        if self.json { print_json(report) } else { Ok(()) }
+    }
+
     /// Prints a list: as JSON, one object a line, or as a table.
     fn list<T: Serialize>(
         &self,
@@ -158,9 +162,7 @@ impl AdminCli {
         if self.json {
             return items.iter().try_for_each(print_json);
         }
-        let mut table = Table::new(headings);
-        items.iter().for_each(|item| table.row(cells(item)));
-        table.print();
+        say!("{}", print::table(headings, items.iter().map(cells)).trim_end());
         Ok(())
     }
 }

@@ -5,43 +5,24 @@ use std::time::Duration;
 use waystation_domain::clock::Millis;
 use waystation_platform::time;
 
-/// A table whose columns are as wide as their longest cell.
-pub(super) struct Table {
-    rows: Vec<Vec<String>>,
-}
-
-impl Table {
-    /// Returns a table with these column headings.
-    pub(super) fn new(headings: &[&str]) -> Self {
-        Self { rows: vec![headings.iter().map(|heading| heading.to_uppercase()).collect()] }
+/// Formats a table whose columns are as wide as their longest cell.
+pub(super) fn table(headings: &[&str], items: impl IntoIterator<Item = Vec<String>>) -> String {
+    let format = |cell: String| if cell.is_empty() { "-".to_owned() } else { printable(&cell) };
+    let mut rows: Vec<Vec<_>> = vec![headings.iter().map(|heading| heading.to_uppercase()).collect()];
+    rows.extend(items.into_iter().map(|cells| cells.into_iter().map(format).collect()));
+    let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
+    let width = |column: usize| {
+        let cells = rows.iter().filter_map(|row| row.get(column));
+        cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
+    };
+    let widths: Vec<_> = (0..columns).map(width).collect();
+    let mut text = String::new();
+    for row in &rows {
+        let cells: Vec<_> = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}")).collect();
+        text.push_str(cells.join("  ").trim_end());
+        text.push('\n');
     }
-
-    /// Adds a row.
-    pub(super) fn row(&mut self, cells: impl IntoIterator<Item = String>) {
-        let format = |cell: String| if cell.is_empty() { "-".to_owned() } else { printable(&cell) };
-        self.rows.push(cells.into_iter().map(format).collect());
-    }
-
-    /// Prints the table.
-    pub(super) fn print(&self) {
-        say!("{}", self.text().trim_end());
-    }
-
-    fn text(&self) -> String {
-        let columns = self.rows.iter().map(Vec::len).max().unwrap_or(0);
-        let width = |column: usize| {
-            let cells = self.rows.iter().filter_map(|row| row.get(column));
-            cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
-        };
-        let widths: Vec<_> = (0..columns).map(width).collect();
-        let mut text = String::new();
-        for row in &self.rows {
-            let cells: Vec<_> = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}")).collect();
-            text.push_str(cells.join("  ").trim_end());
-            text.push('\n');
-        }
-        text
-    }
+    text
 }
 
 /// Replaces control characters: clients choose names, which must not move the terminal's cursor.
@@ -57,6 +38,11 @@ pub(super) fn bytes(bytes: u64) -> String {
 /// Formats the time since `ms` (milliseconds since 1970), such as `3 minutes`; empty for 0.
 pub(super) fn ago(ms: u64) -> String {
     if ms == 0 { String::new() } else { duration(time::now().since(Millis(ms))) }
+}
+
+/// Formats an error with the time since `ms`, when it occurred; empty for 0.
+pub(super) fn last_error(ms: u64, error: &str) -> String {
+    if ms == 0 { String::new() } else { format!("{} ago: {error}", ago(ms)) }
 }
 
 /// Formats a duration, such as `3 minutes`.
@@ -75,9 +61,7 @@ mod tests {
 
     #[test]
     fn columns_are_as_wide_as_their_longest_cells() {
-        let mut table = Table::new(&["name", "n"]);
-        table.row(["long\nname".to_owned(), "1".to_owned()]);
-        table.row([String::new(), "22".to_owned()]);
-        assert_eq!(table.text(), "NAME       N\nlong?name  1\n-          22\n");
+        let rows = [vec!["long\nname".to_owned(), "1".to_owned()], vec![String::new(), "22".to_owned()]];
+        assert_eq!(table(&["name", "n"], rows), "NAME       N\nlong?name  1\n-          22\n");
     }
 }

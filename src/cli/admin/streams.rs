@@ -9,7 +9,7 @@ use tonic::Streaming;
 
 use super::print::{ago, bytes, printable};
 use super::unknown::Counts;
-use super::{AdminCli, lists, print_json, undone};
+use super::{AdminCli, lists, undone};
 use waystation_admin::names::label;
 use waystation_admin::proto::{
     BackupRequest, DrainRequest, DrainStatusRequest, DrainStatusResponse, OffloadNowRequest, Phase,
@@ -25,13 +25,9 @@ impl AdminCli {
     pub(super) async fn watch_members(&mut self) -> anyhow::Result<()> {
         let mut events = self.client.watch_members(WatchMembersRequest {}).await?.into_inner();
         while let Some(event) = events.message().await? {
-            if self.json {
-                print_json(&event)?;
-                continue;
-            }
             let change = label(event.change().as_str_name(), "MEMBER_CHANGE_");
-            let member = event.member.unwrap_or_default();
-            say!("{change:<8} {}", printable(&lists::member(&member).join("  ")));
+            let cells = lists::member(&event.member.clone().unwrap_or_default());
+            self.print(&event, || format!("{change:<8} {}", cells.join("  ")))?;
         }
         bail!("the node has stopped")
     }
@@ -74,9 +70,7 @@ impl AdminCli {
             let Some(status) = statuses.message().await? else { bail!("the node stopped before the drain was over") };
             last = status.phase();
             began |= last != Phase::Serving;
-            if self.json {
-                print_json(&status.json())?;
-            }
+            self.print_progress(&status.json())?;
             bar.set_message(describe_drain(&status));
             report = status;
             if report.settled || last == Phase::Left || (last == Phase::Serving && began) {
@@ -105,9 +99,7 @@ impl AdminCli {
         let bar = self.bar("{bar:40} {binary_bytes} of {binary_total_bytes} {msg}");
         bar.set_message("being written");
         while let Some(report) = progress.message().await? {
-            if self.json {
-                print_json(&report)?;
-            }
+            self.print_progress(&report)?;
             bar.set_length(report.bytes_total.max(report.bytes));
             bar.set_position(report.bytes);
             let Some(done) = report.done else { continue };
@@ -137,9 +129,7 @@ impl AdminCli {
         let mut progress = self.client.offload_now(request).await?.into_inner();
         let bar = self.bar("{bar:40} {binary_bytes} of {binary_total_bytes} {msg}");
         while let Some(report) = progress.message().await? {
-            if self.json {
-                print_json(&report)?;
-            }
+            self.print_progress(&report)?;
             bar.set_length(report.bytes + report.bytes_left);
             bar.set_position(report.bytes);
             bar.set_message(format!("{} blobs", report.blobs));
