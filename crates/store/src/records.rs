@@ -4,6 +4,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 
 use super::StoreError;
+use super::stage::key_after;
 use waystation_domain::clock::Millis;
 use waystation_platform::time;
 
@@ -103,11 +104,11 @@ impl Write {
         }
     }
 
-    /// The value that it puts; empty for a delete.
-    fn value(&self) -> &[u8] {
+    /// The record that it puts; `None` for a delete.
+    pub(super) fn record(&self) -> Option<&Record> {
         match self {
-            Self::Put { record, .. } | Self::PutIf { record, .. } => &record.value,
-            Self::Delete { .. } => &[],
+            Self::Put { record, .. } | Self::PutIf { record, .. } => Some(record),
+            Self::Delete { .. } => None,
         }
     }
 }
@@ -213,7 +214,7 @@ pub(super) fn check(writes: &[Write]) -> Result<usize, StoreError> {
     let mut bytes = 0;
     for write in writes {
         let key = write.key().len();
-        let value = write.value().len();
+        let value = write.record().map_or(0, |record| record.value.len());
         if key > MAX_KEY_BYTES {
             return Err(StoreError::KeyTooLong { bytes: key, max: MAX_KEY_BYTES });
         }
@@ -266,8 +267,7 @@ impl Page {
 /// The first key that a scan may return.
 pub(super) fn scan_start(prefix: &[u8], after: Option<&[u8]>) -> Vec<u8> {
     match after {
-        // The least key greater than `after` is `after` and a zero byte.
-        Some(after) if after >= prefix => [after, &[0]].concat(),
+        Some(after) if after >= prefix => key_after(after),
         _ => prefix.to_vec(),
     }
 }

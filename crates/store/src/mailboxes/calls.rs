@@ -52,8 +52,8 @@ type Tombstone = (MailboxKey, MessageKey, Millis);
 impl<B: Backend> Mailboxes for B {
     async fn put(&self, blob: NewBlob, quota: Quota, at: Moment) -> Result<Put, StoreError> {
         let attempt = async || {
-            let (encoded, expires, size) = encode(self, &blob, at)?;
-            self.commit(size, move |stage| changes::put(stage, &encoded, expires, &quota, at)).await
+            let (encoded, size) = encode_new(self, &blob, at)?;
+            self.commit(size, move |stage| changes::put(stage, &encoded, &quota, at)).await
         };
         let first = attempt().await?;
         if !first.may_reclaim {
@@ -71,13 +71,13 @@ impl<B: Backend> Mailboxes for B {
         at: Moment,
         is_held: Arc<AtomicBool>,
     ) -> Result<Option<(Put, Option<Tail>)>, StoreError> {
-        let (encoded, expires, size) = encode(self, blob, at)?;
+        let (encoded, size) = encode_new(self, blob, at)?;
         self.commit(size, move |stage| {
             // Changes are staged one after the other, so no later put misses the flag.
             if is_held.load(Ordering::Relaxed) {
                 return Ok(Outcome::Rollback(None));
             }
-            Ok(match changes::put(stage, &encoded, expires, &quota, at)? {
+            Ok(match changes::put(stage, &encoded, &quota, at)? {
                 Outcome::Commit(attempt) => Outcome::Commit(Some((attempt.put, attempt.tail))),
                 Outcome::Rollback(PutAttempt { put: Put::Refused(_), .. }) => {
                     is_held.store(true, Ordering::Relaxed);
@@ -268,7 +268,7 @@ impl<B: Backend> Mailboxes for B {
         at: Moment,
     ) -> Result<OldestPage, StoreError> {
         let cursor = self.sweep_state().by_age.get();
-        self.read(move |database| moves::oldest(database, (after, cursor), hops, limit, at)).await
+        self.read(move |database| moves::oldest(database, after, cursor, hops, limit, at)).await
     }
 
     async fn get_for_transfer(
@@ -283,22 +283,17 @@ impl<B: Backend> Mailboxes for B {
     async fn import(&self, blob: TransferBlob, quota: Quota, at: Moment) -> Result<Import, StoreError> {
         check_sizes(&blob.header, &blob.receipt, &blob.body)?;
         let TransferBlob { mailbox, position, from, delivered, hops, expires, header, receipt, body } = blob;
-        if at.is_expired(position.id.time()) || expires.is_some_and(|expires| expires <= at.now) {
+        if at.is_blob_expired(position.id, expires) {
             return Ok(Import::Expired);
         }
         // A sweep would not find a blob below its cursor. Such a blob has expired.
         let Some(hold) = self.sweep_state().by_age.hold(position.id.stamp().get()) else { return Ok(Import::Expired) };
-        let value = encode_blob(expires, &header, &body);
-        let size = Size { writes: ENTRY_WRITES, bytes: value.len() + ENTRY_BYTES };
-        let has_room = self.has_room(size.bytes);
-        let message = position.id.message();
-        let rank = position.rank;
-        let body_bytes = body.len();
-        let tails = self.tails().clone();
-        let encoded =
-            Arc::new(EncodedBlob { mailbox, message, rank, from, receipt, value, body_bytes, has_room, tails });
+        let BlobPosition { rank, id } = position;
+        let blob = NewBlob { mailbox, message: id.message(), rank, from, header, receipt, body, lifetime: None };
+        let (encoded, size) = encode(self, &blob, expires);
+        let encoded = Arc::new(encoded);
         let retry = encoded.clone();
-        let attributes = BlobAttributes { position, delivered, hops, expires };
+        let attributes = BlobAttributes { position, delivered, hops };
         let attempt = move |stage: &mut Stage<'_>| moves::import(stage, &encoded, attributes, &quota, at, hold);
         let ImportAttempt { result, may_reclaim, hold } = self.commit(size, attempt).await?;
         if !may_reclaim {
@@ -382,15 +377,16 @@ impl<B: Backend> Mailboxes for B {
     }
 }
 
-/// Encodes a new blob for the committing thread. Also returns its own expiry time, if any, and the size of its change.
-fn encode<B: Backend>(
-    backend: &B,
-    blob: &NewBlob,
-    at: Moment,
-) -> Result<(EncodedBlob, Option<Millis>, Size), StoreError> {
-    let NewBlob { mailbox, message, rank, from, header, receipt, body, .. } = blob;
-    check_sizes(header, receipt, body)?;
+/// Checks the sizes of a new blob, and [encodes](encode) it with the expiry time that it needs, if any.
+fn encode_new<B: Backend>(backend: &B, blob: &NewBlob, at: Moment) -> Result<(EncodedBlob, Size), StoreError> {
+    check_sizes(&blob.header, &blob.receipt, &blob.body)?;
     let expires = own_expiry(blob, backend.sweep_state().is_clock_behind.load(Ordering::Relaxed), at);
+    Ok(encode(backend, blob, expires))
+}
+
+/// Encodes a blob for the committing thread. Also returns the size of its change.
+fn encode<B: Backend>(backend: &B, blob: &NewBlob, expires: Option<Millis>) -> (EncodedBlob, Size) {
+    let NewBlob { mailbox, message, rank, from, header, receipt, body, .. } = blob;
     let value = encode_blob(expires, header, body);
     let size = Size { writes: ENTRY_WRITES, bytes: value.len() + ENTRY_BYTES };
     let encoded = EncodedBlob {
@@ -400,11 +396,12 @@ fn encode<B: Backend>(
         rank: *rank,
         from: *from,
         receipt: receipt.clone(),
+        expires,
         value,
         body_bytes: body.len(),
         has_room: backend.has_room(size.bytes),
     };
-    Ok((encoded, expires, size))
+    (encoded, size)
 }
 
 /// The size of a change that deletes this many blobs.

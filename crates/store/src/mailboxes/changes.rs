@@ -5,7 +5,7 @@
 use bytes::Bytes;
 
 use super::counts::{Counts, set_totals, totals};
-use super::entries::{ForwardingEntry, LiveEntry, Message, decode_message, encode_message, expiry_of};
+use super::entries::{ForwardingEntry, LiveEntry, Message, decode_message, encode_message};
 use super::layout::{age_key, blob_expiry_key, blob_key, corrupt, encode_age, message_key, tombstone_expiry_key};
 use super::{Acked, Moment, Put, Tail, Tails};
 use crate::StoreError;
@@ -24,7 +24,9 @@ pub(super) struct EncodedBlob {
     pub(super) rank: u64,
     pub(super) from: SenderKey,
     pub(super) receipt: Bytes,
-    /// The encoded header and body.
+    /// Its expiry time, if it has one of its own.
+    pub(super) expires: Option<Millis>,
+    /// The encoded expiry time, header and body.
     pub(super) value: Bytes,
     pub(super) body_bytes: usize,
     /// Whether the disk has room for it above its reserve.
@@ -40,27 +42,26 @@ pub(super) struct PutAttempt {
     pub(super) may_reclaim: bool,
 }
 
-/// Stores a blob, which is encoded with the same expiry time.
+/// Stores a new blob.
 pub(super) fn put(
     stage: &mut Stage<'_>,
     blob: &EncodedBlob,
-    expires: Option<Millis>,
     quota: &Quota,
     at: Moment,
 ) -> Result<Outcome<PutAttempt>, StoreError> {
     let answer = |put| Ok(Outcome::Rollback(PutAttempt { put, tail: None, may_reclaim: false }));
     match message(stage, blob.mailbox, blob.message)? {
-        Some(Message::Live(live)) if !live.is_expired(&at) => return answer(Put::Duplicate(live.position.id)),
-        Some(Message::Forwarded(entry)) if at.now < entry.expires => return answer(Put::Duplicate(entry.id)),
-        Some(Message::Tombstone(until)) if at.now < until => return answer(Put::Tombstone),
-        Some(old) => delete_message(stage, blob.mailbox, blob.message, &old)?,
+        Some(old) if old.is_expired(&at) => delete_message(stage, blob.mailbox, blob.message, &old)?,
+        Some(Message::Live(live)) => return answer(Put::Duplicate(live.position.id)),
+        Some(Message::Forwarded(entry)) => return answer(Put::Duplicate(entry.id)),
+        Some(Message::Tombstone(_)) => return answer(Put::Tombstone),
         None => {}
     }
     let clock_overflow = || StoreError::Write { detail: "the clock is past the year 10889".to_owned() };
     let stamp = totals(stage)?.last_stamp.next(at.now).ok_or_else(clock_overflow)?;
     let id = BlobId::new(stamp, blob.message);
     let position = BlobPosition { rank: blob.rank, id };
-    match insert(stage, blob, BlobAttributes { position, delivered: false, hops: 0, expires }, quota, at)? {
+    match insert(stage, blob, BlobAttributes { position, delivered: false, hops: 0 }, quota, at)? {
         Ok(usage) => {
             let tail = blob.tails.append(blob.mailbox, usage, stamp);
             Ok(Outcome::Commit(PutAttempt { put: Put::Stored(id), tail, may_reclaim: false }))
@@ -77,14 +78,6 @@ pub(super) struct BlobAttributes {
     pub(super) position: BlobPosition,
     pub(super) delivered: bool,
     pub(super) hops: u8,
-    pub(super) expires: Option<Millis>,
-}
-
-impl BlobAttributes {
-    /// When it expires.
-    pub(super) fn expiry(&self, at: &Moment) -> Millis {
-        expiry_of(self.position, self.expires, at)
-    }
 }
 
 /// Why a blob is not stored.
@@ -105,7 +98,8 @@ pub(super) fn insert(
     if !blob.has_room {
         return Ok(Err(InsertRefused { reason: QuotaExceeded::Disk, may_reclaim: false }));
     }
-    let BlobAttributes { position, delivered, hops, expires } = attributes;
+    let BlobAttributes { position, delivered, hops } = attributes;
+    let expires = blob.expires;
     let mut totals = totals(stage)?;
     let counts = Counts::of(stage, blob.mailbox, blob.from)?;
     let charge = charge(blob.body_bytes);
@@ -146,19 +140,24 @@ pub(super) fn ack(
     for message in messages {
         acked.push(match self::message(stage, mailbox, *message)? {
             Some(Message::Live(live)) if !live.is_expired(&at) => {
-                delete_blob(stage, mailbox, &live, Replacement::Tombstone { until, now: at.now })?;
+                delete_blob(stage, mailbox, &live, Message::tombstone(until, &at))?;
                 Some(Acked::Blob { position: live.position, delivered: live.delivered, receipt: live.receipt })
             }
             Some(Message::Forwarded(entry)) if at.now < entry.expires && !entry.ack_pending => {
                 let destination = entry.destination.clone();
-                let pending = Message::Forwarded(ForwardingEntry { ack_pending: true, ..entry });
-                stage.put(Family::Messages, &message_key(mailbox, *message), &encode_message(&pending));
+                set_ack_pending(stage, mailbox, *message, entry);
                 Some(Acked::Forwarded { destination })
             }
             _ => None,
         });
     }
     Ok(Outcome::Commit(acked))
+}
+
+/// Notes in the forwarding entry of a message that it was acknowledged or purged.
+pub(super) fn set_ack_pending(stage: &mut Stage<'_>, mailbox: MailboxKey, key: MessageKey, entry: ForwardingEntry) {
+    let pending = Message::Forwarded(ForwardingEntry { ack_pending: true, ..entry });
+    stage.put(Family::Messages, &message_key(mailbox, key), &encode_message(&pending));
 }
 
 /// Marks messages as delivered; returns the receipts of those that were not marked before.
@@ -195,9 +194,9 @@ pub(super) fn purge(
         let current = live(stage, mailbox, position.id.message())?.filter(|live| live.position == *position);
         let Some(live) = current else { continue };
         if live.is_expired(&at) {
-            delete_blob(stage, mailbox, &live, Replacement::None)?;
+            delete_blob(stage, mailbox, &live, None)?;
         } else {
-            delete_blob(stage, mailbox, &live, Replacement::Tombstone { until, now: at.now })?;
+            delete_blob(stage, mailbox, &live, Message::tombstone(until, &at))?;
             purged += 1;
         }
     }
@@ -212,17 +211,6 @@ pub(super) fn close_time(stage: &mut Stage<'_>) -> Result<Outcome<Millis>, Store
     Ok(Outcome::Commit(totals.last_stamp.time()))
 }
 
-/// The entry that a message has after its blob is deleted.
-#[derive(Clone)]
-pub(super) enum Replacement {
-    /// No entry: the message can be stored again.
-    None,
-    /// A tombstone that expires at `until`.
-    Tombstone { until: Millis, now: Millis },
-    /// A forwarding entry.
-    Forwarded(ForwardingEntry),
-}
-
 /// Deletes all entries of a message.
 pub(super) fn delete_message(
     stage: &mut Stage<'_>,
@@ -231,7 +219,7 @@ pub(super) fn delete_message(
     old: &Message,
 ) -> Result<(), StoreError> {
     match old {
-        Message::Live(live) => delete_blob(stage, mailbox, live, Replacement::None),
+        Message::Live(live) => delete_blob(stage, mailbox, live, None),
         Message::Tombstone(until) => delete_tombstone(stage, *until, mailbox, key),
         Message::Forwarded(entry) => {
             stage.delete(Family::ForwardingByMailbox, &message_key(mailbox, key));
@@ -240,12 +228,13 @@ pub(super) fn delete_message(
     }
 }
 
-/// Deletes a blob, with all its entries.
+/// Deletes a blob, with all its entries. The `replacement` is the tombstone or forwarding entry that its message gets;
+/// without one, the message can be stored again.
 pub(super) fn delete_blob(
     stage: &mut Stage<'_>,
     mailbox: MailboxKey,
     live: &LiveEntry,
-    replacement: Replacement,
+    replacement: Option<Message>,
 ) -> Result<(), StoreError> {
     let position = live.position;
     let key = live.position.id.message();
@@ -256,12 +245,7 @@ pub(super) fn delete_blob(
     }
     let mut totals = totals(stage)?;
     totals.used = totals.used.minus(live.charge).ok_or_else(|| corrupt("the count of all mailboxes"))?;
-    let entry = match replacement {
-        Replacement::Tombstone { until, now } => Some(Message::Tombstone(until)).filter(|_| now < until),
-        Replacement::Forwarded(entry) => Some(Message::Forwarded(entry)),
-        Replacement::None => None,
-    };
-    match entry {
+    match replacement {
         Some(entry) => {
             write_entry(stage, mailbox, key, &entry);
             totals.tombstones += 1;
@@ -281,21 +265,6 @@ fn write_entry(stage: &mut Stage<'_>, mailbox: MailboxKey, key: MessageKey, mess
     if matches!(message, Message::Forwarded(_)) {
         stage.put(Family::ForwardingByMailbox, &message_key(mailbox, key), &[]);
     }
-}
-
-/// Replaces a forwarding entry by a tombstone that expires at `until`.
-pub(super) fn replace_by_tombstone(
-    stage: &mut Stage<'_>,
-    mailbox: MailboxKey,
-    key: MessageKey,
-    entry: ForwardingEntry,
-    (until, now): (Millis, Millis),
-) -> Result<(), StoreError> {
-    delete_message(stage, mailbox, key, &Message::Forwarded(entry))?;
-    if now < until {
-        insert_entry(stage, mailbox, key, &Message::Tombstone(until))?;
-    }
-    Ok(())
 }
 
 /// Writes and counts a tombstone or a forwarding entry for a message that has no entry.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::entries::{Message, decode_message};
 use super::layout::{
-    TOTALS, corrupt, decode_age, decode_blob, decode_blob_expiry_key, decode_blob_key, decode_mailbox_usage,
+    TOTALS, Totals, corrupt, decode_age, decode_blob, decode_blob_expiry_key, decode_blob_key, decode_mailbox_usage,
     decode_message_key, decode_tombstone_expiry_key, decode_totals, decode_usage,
 };
 use crate::StoreError;
@@ -29,7 +29,7 @@ pub(crate) struct Audit {
     mailbox_usage: Usage,
     sender_usage: Usage,
     charged: u64,
-    totals: Option<(Usage, u64)>,
+    totals: Totals,
 }
 
 impl Audit {
@@ -83,19 +83,16 @@ impl Audit {
 
     fn count(&mut self, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
         match key.len() {
-            _ if key == TOTALS => {
-                let totals = decode_totals(value)?;
-                self.totals = Some((totals.used, totals.tombstones));
-            }
+            _ if key == TOTALS => self.totals = decode_totals(value)?,
             32 => {
                 let usage = decode_mailbox_usage(value)?;
                 self.mailboxes += u64::from(usage.total.blobs > 0);
-                add(&mut self.mailbox_usage, usage.total);
+                self.mailbox_usage = self.mailbox_usage + usage.total;
                 if let Some((_, first)) = usage.first_sender {
-                    add(&mut self.sender_usage, first);
+                    self.sender_usage = self.sender_usage + first;
                 }
             }
-            48 => add(&mut self.sender_usage, decode_usage(value)?),
+            48 => self.sender_usage = self.sender_usage + decode_usage(value)?,
             _ => return Err(corrupt("a key of a count")),
         }
         Ok(())
@@ -103,7 +100,7 @@ impl Audit {
 
     /// Returns the counts that do not match, one line each.
     pub(crate) fn mismatches(&self) -> Vec<String> {
-        let (used, tombstones) = self.totals.unwrap_or_default();
+        let Totals { used, tombstones, .. } = self.totals;
         let mut lines = Vec::new();
         for (what, found, counted) in [
             ("blobs in the order by age", self.blobs_by_age, self.blobs),
@@ -125,9 +122,4 @@ impl Audit {
         }
         lines
     }
-}
-
-fn add(sum: &mut Usage, more: Usage) {
-    sum.blobs = sum.blobs.saturating_add(more.blobs);
-    sum.bytes = sum.bytes.saturating_add(more.bytes);
 }

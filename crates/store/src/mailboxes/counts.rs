@@ -23,7 +23,8 @@ pub(super) fn set_totals(stage: &mut Stage<'_>, totals: &Totals) {
     stage.put(Family::Usage, TOTALS, &encode_totals(totals));
 }
 
-/// Records that no blob in a mailbox was stored before `oldest`.
+/// Records that no blob in a mailbox was stored before `oldest`, so that a put into the full mailbox need not look for
+/// expired blobs until one can have expired.
 pub(super) fn set_oldest(stage: &mut Stage<'_>, mailbox: MailboxKey, oldest: Millis) -> Result<(), StoreError> {
     if let Some(entry) = mailbox_entry(stage, mailbox)? {
         let oldest = oldest.max(entry.oldest);

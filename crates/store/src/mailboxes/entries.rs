@@ -54,6 +54,19 @@ pub(super) struct LiveEntry {
 }
 
 impl Message {
+    /// A tombstone that expires at `until`; `None` if it would have expired already.
+    pub(super) fn tombstone(until: Millis, at: &Moment) -> Option<Self> {
+        (at.now < until).then_some(Self::Tombstone(until))
+    }
+
+    /// Whether the entry has expired. It then counts as absent, although it stays until it is swept.
+    pub(super) fn is_expired(&self, at: &Moment) -> bool {
+        match self {
+            Self::Live(live) => live.is_expired(at),
+            Self::Tombstone(expires) | Self::Forwarded(ForwardingEntry { expires, .. }) => *expires <= at.now,
+        }
+    }
+
     /// When the entry expires, if it is a tombstone or a forwarding entry.
     pub(super) fn expiry(&self) -> Option<Millis> {
         match self {
@@ -71,7 +84,7 @@ impl LiveEntry {
 
     /// Whether it has expired.
     pub(super) fn is_expired(&self, at: &Moment) -> bool {
-        at.is_expired(self.position.id.time()) || self.expires.is_some_and(|expires| expires <= at.now)
+        at.is_blob_expired(self.position.id, self.expires)
     }
 }
 

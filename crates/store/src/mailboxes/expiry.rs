@@ -4,9 +4,7 @@
 //! The caller finds the expired entries in a separate read, so an entry may have changed by the time it is deleted.
 //! Each function therefore checks every entry again.
 
-use super::changes::{Replacement, delete_blob, delete_message, live, message};
-use super::counts::set_oldest;
-use super::entries::Message;
+use super::changes::{delete_blob, delete_message, live, message};
 use super::layout::{age_key, blob_expiry_key, tombstone_expiry_key};
 use crate::StoreError;
 use crate::backend::Outcome;
@@ -24,7 +22,7 @@ pub(super) fn delete_expired(
     for (mailbox, position) in expired {
         match live(stage, *mailbox, position.id.message())? {
             Some(live) if live.position == *position => {
-                delete_blob(stage, *mailbox, &live, Replacement::None)?;
+                delete_blob(stage, *mailbox, &live, None)?;
                 deleted += 1;
             }
             // Deleted since the list was made.
@@ -44,7 +42,7 @@ pub(super) fn delete_expired_early(
     for (expires, mailbox, position) in expired {
         match live(stage, *mailbox, position.id.message())? {
             Some(live) if live.position == *position && live.expires == Some(*expires) => {
-                delete_blob(stage, *mailbox, &live, Replacement::None)?;
+                delete_blob(stage, *mailbox, &live, None)?;
                 deleted += 1;
             }
             // Deleted or extended since the list was made.
@@ -52,17 +50,6 @@ pub(super) fn delete_expired_early(
         }
     }
     Ok(Outcome::Commit(deleted))
-}
-
-/// Records that no blob in a mailbox was stored before `oldest`, so that a put into the full mailbox need not look for
-/// expired blobs until one can have expired.
-pub(super) fn update_oldest(
-    stage: &mut Stage<'_>,
-    mailbox: MailboxKey,
-    oldest: Millis,
-) -> Result<Outcome<()>, StoreError> {
-    set_oldest(stage, mailbox, oldest)?;
-    Ok(Outcome::Commit(()))
 }
 
 /// Deletes the listed tombstones and forwarding entries. Skips those that are gone or whose expiry has changed. Returns
@@ -74,7 +61,7 @@ pub(super) fn delete_tombstones(
     let mut deleted = 0;
     for (until, mailbox, key) in expired {
         match message(stage, *mailbox, *key)? {
-            Some(old @ (Message::Tombstone(_) | Message::Forwarded(_))) if old.expiry() == Some(*until) => {
+            Some(old) if old.expiry() == Some(*until) => {
                 delete_message(stage, *mailbox, *key, &old)?;
                 deleted += 1;
             }

@@ -30,11 +30,7 @@ pub(super) fn import(
 /// Returns the entry that replaces `known`, if any. An acknowledgment wins; any other entry yields to a live one.
 fn merge(known: Option<&Message>, offered: &Message, at: Moment) -> Option<Message> {
     let expires = offered.expiry().filter(|expires| at.now < *expires)?;
-    let is_live = |known: &&Message| match known {
-        Message::Live(live) => !live.is_expired(&at),
-        entry => entry.expiry().is_some_and(|expires| at.now < expires),
-    };
-    let Some(known) = known.filter(is_live) else { return Some(offered.clone()) };
+    let Some(known) = known.filter(|known| !known.is_expired(&at)) else { return Some(offered.clone()) };
     if matches!(offered, Message::Forwarded(ForwardingEntry { ack_pending: false, .. })) {
         return None;
     }

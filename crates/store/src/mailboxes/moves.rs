@@ -5,11 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::changes::{
-    BlobAttributes, EncodedBlob, InsertRefused, Replacement, delete_blob, delete_message, insert, message,
-    replace_by_tombstone,
+    BlobAttributes, EncodedBlob, delete_blob, delete_message, insert, insert_entry, message, set_ack_pending,
 };
 use super::damage::encoded_blob;
-use super::entries::{ForwardingEntry, LiveEntry, Message, encode_message, stored_message};
+use super::entries::{ForwardingEntry, LiveEntry, Message, encode_message, expiry_of, stored_message};
 use super::layout::{
     age_key, age_start, blob_expiry_key, blob_key, decode_age, decode_blob, decode_blob_expiry_key, decode_message_key,
     encode_blob, message_key,
@@ -17,7 +16,7 @@ use super::layout::{
 use super::{Moment, PageLimit};
 use crate::StoreError;
 use crate::backend::{Outcome, SweepHold};
-use crate::stage::{Family, Lookup, Scan, Stage, prefix_end};
+use crate::stage::{Family, Lookup, Scan, Stage, key_after, prefix_end};
 use waystation_domain::clock::Millis;
 use waystation_domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, SenderKey};
 use waystation_domain::offload::expiry_tolerance;
@@ -143,11 +142,12 @@ pub(super) fn import(
     at: Moment,
     hold: SweepHold,
 ) -> Result<Outcome<ImportAttempt>, StoreError> {
-    let (outcome, may_reclaim) = match message(stage, blob.mailbox, blob.message)? {
+    let attempt = move |result, may_reclaim| ImportAttempt { result, may_reclaim, hold };
+    Ok(match message(stage, blob.mailbox, blob.message)? {
         Some(Message::Live(live)) if !live.is_expired(&at) => {
             let id = live.position.id;
             let expiry = live.expiry(&at);
-            let requested = attributes.expiry(&at);
+            let requested = expiry_of(attributes.position, blob.expires, &at);
             // Extending the expiry writes the blob again, so it needs as much room as a new one.
             let expiry = if expiry < requested && blob.has_room {
                 extend(stage, blob.mailbox, live, requested, &at)?
@@ -155,11 +155,11 @@ pub(super) fn import(
                 expiry
             };
             let result = if expiry < requested { Import::ExpiresEarlier(id, expiry) } else { Import::Duplicate(id) };
-            (Outcome::Commit(result), false)
+            Outcome::Commit(attempt(result, false))
         }
-        Some(Message::Tombstone(until)) if at.now < until => (Outcome::Rollback(Import::Tombstone), false),
+        Some(Message::Tombstone(until)) if at.now < until => Outcome::Rollback(attempt(Import::Tombstone, false)),
         Some(Message::Forwarded(entry)) if entry.ack_pending && at.now < entry.expires => {
-            (Outcome::Rollback(Import::Tombstone), false)
+            Outcome::Rollback(attempt(Import::Tombstone, false))
         }
         old => {
             if let Some(old) = old {
@@ -167,15 +167,10 @@ pub(super) fn import(
             }
             blob.tails.forget(blob.mailbox);
             match insert(stage, blob, attributes, quota, at)? {
-                Ok(_) => (Outcome::Commit(Import::Stored), false),
-                Err(InsertRefused { reason, may_reclaim }) => (Outcome::Rollback(Import::Refused(reason)), may_reclaim),
+                Ok(_) => Outcome::Commit(attempt(Import::Stored, false)),
+                Err(refused) => Outcome::Rollback(attempt(Import::Refused(refused.reason), refused.may_reclaim)),
             }
         }
-    };
-    let import = |result| ImportAttempt { result, may_reclaim, hold };
-    Ok(match outcome {
-        Outcome::Commit(result) => Outcome::Commit(import(result)),
-        Outcome::Rollback(result) => Outcome::Rollback(import(result)),
     })
 }
 
@@ -223,10 +218,9 @@ pub(super) fn forward(
         results.push(match message(stage, *mailbox, id.message())? {
             Some(Message::Live(live)) if live.position.id == *id && !live.is_expired(&at) => {
                 let expires = live.expires.unwrap_or_else(|| at.expiry_of(id.time()));
-                let ack_pending = false;
                 let destination = destination.clone();
-                let entry = ForwardingEntry { expires, id: *remote_id, ack_pending, destination };
-                delete_blob(stage, *mailbox, &live, Replacement::Forwarded(entry))?;
+                let entry = ForwardingEntry { expires, id: *remote_id, ack_pending: false, destination };
+                delete_blob(stage, *mailbox, &live, Some(Message::Forwarded(entry)))?;
                 ForwardResult::Forwarded
             }
             Some(Message::Tombstone(until)) if at.now < until => ForwardResult::Tombstone,
@@ -246,8 +240,11 @@ pub(super) fn end_forwarding(
 ) -> Result<Outcome<usize>, StoreError> {
     let mut ended = 0;
     for (mailbox, key) in messages {
-        if let Some(Message::Forwarded(entry)) = message(stage, *mailbox, *key)? {
-            replace_by_tombstone(stage, *mailbox, *key, entry, (at.now.plus(tombstone_ttl), at.now))?;
+        if let Some(entry @ Message::Forwarded(_)) = message(stage, *mailbox, *key)? {
+            delete_message(stage, *mailbox, *key, &entry)?;
+            if let Some(tombstone) = Message::tombstone(at.now.plus(tombstone_ttl), &at) {
+                insert_entry(stage, *mailbox, *key, &tombstone)?;
+            }
             ended += 1;
         }
     }
@@ -257,21 +254,20 @@ pub(super) fn end_forwarding(
 /// Returns the oldest blobs after a cursor that were moved at most `hops` times. None has a stamp below `sweep_cursor`.
 pub(super) fn oldest(
     database: &dyn Scan,
-    (after, sweep_cursor): (Option<AgeCursor>, u64),
+    after: Option<AgeCursor>,
+    sweep_cursor: u64,
     hops: u8,
     limit: PageLimit,
     at: Moment,
 ) -> Result<OldestPage, StoreError> {
     let start = match after {
-        Some(AgeCursor(id, mailbox)) => [&age_key(id, mailbox)[..], &[0]].concat(),
+        Some(AgeCursor(id, mailbox)) => key_after(&age_key(id, mailbox)),
         None => age_start(sweep_cursor),
     };
     let mut positions = Vec::new();
-    let mut scanned = 0;
     database.scan(Family::BlobsByAge, &start, None, &mut |key, value| {
         positions.push(decode_age(key, value)?);
-        scanned += 1;
-        Ok(scanned < MAX_SCANNED)
+        Ok(positions.len() < MAX_SCANNED)
     })?;
     let is_last = positions.len() < MAX_SCANNED;
     let mut found = OldestPage::default();
@@ -306,11 +302,7 @@ pub(super) fn transfer_blob(
     }
     let Some(value) = encoded_blob(database, mailbox, position)? else { return Ok(None) };
     let (header, body) = decode_blob(value)?;
-    let from = live.from;
-    let delivered = live.delivered;
-    let hops = live.hops;
-    let expires = live.expires;
-    let receipt = live.receipt;
+    let LiveEntry { from, delivered, hops, expires, receipt, .. } = live;
     Ok(Some(TransferBlob { mailbox, position, from, delivered, hops, expires, header, receipt, body }))
 }
 
@@ -322,10 +314,11 @@ pub(super) fn copy_states(
 ) -> Result<Vec<CopyState>, StoreError> {
     let state = |(mailbox, message): &(MailboxKey, MessageKey)| {
         Ok(match stored_message(database, *mailbox, *message)? {
-            Some(Message::Live(live)) if !live.is_expired(&at) => CopyState::Live(live.position.id, live.expiry(&at)),
-            Some(Message::Tombstone(until)) if at.now < until => CopyState::Tombstone,
-            Some(Message::Forwarded(entry)) if entry.ack_pending && at.now < entry.expires => CopyState::Tombstone,
-            Some(_) | None => CopyState::Absent,
+            Some(entry) if entry.is_expired(&at) => CopyState::Absent,
+            Some(Message::Live(live)) => CopyState::Live(live.position.id, live.expiry(&at)),
+            Some(Message::Tombstone(_)) => CopyState::Tombstone,
+            Some(Message::Forwarded(entry)) if entry.ack_pending => CopyState::Tombstone,
+            Some(Message::Forwarded(_)) | None => CopyState::Absent,
         })
     };
     messages.iter().map(state).collect()
@@ -340,7 +333,7 @@ pub(super) fn forwarding_entries(
     at: Moment,
 ) -> Result<Vec<(MailboxKey, ForwardingEntry)>, StoreError> {
     let mut start = match (after, of) {
-        (Some((mailbox, message)), _) => [&message_key(mailbox, message)[..], &[0]].concat(),
+        (Some((mailbox, message)), _) => key_after(&message_key(mailbox, message)),
         (None, Some(mailbox)) => mailbox.0.to_vec(),
         (None, None) => Vec::new(),
     };
@@ -360,7 +353,7 @@ pub(super) fn forwarding_entries(
             }
         }
         match keys.last().filter(|_| keys.len() == limit && found.is_empty()) {
-            Some((mailbox, message)) => start = [&message_key(*mailbox, *message)[..], &[0]].concat(),
+            Some((mailbox, message)) => start = key_after(&message_key(*mailbox, *message)),
             None => return Ok(found),
         }
     }
@@ -394,8 +387,7 @@ pub(super) fn purge_forwarded(
         if let Some(Message::Forwarded(entry)) = message(stage, mailbox, *key)?
             && at.now < entry.expires
         {
-            let pending = Message::Forwarded(ForwardingEntry { ack_pending: true, ..entry });
-            stage.put(Family::Messages, &message_key(mailbox, *key), &encode_message(&pending));
+            set_ack_pending(stage, mailbox, *key, entry);
         }
     }
     Ok(Outcome::Commit(()))

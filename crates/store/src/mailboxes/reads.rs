@@ -13,7 +13,7 @@ use super::{
     MAX_USAGE_ENTRIES, MessageState, Moment, Page, PageLimit, StoredBlob, TombstonePage, UsageCursor, UsagePage,
 };
 use crate::StoreError;
-use crate::stage::{Family, Lookup, Next, Scan, prefix_end};
+use crate::stage::{Family, Lookup, Next, Scan, key_after, prefix_end};
 use waystation_domain::clock::Millis;
 use waystation_domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey, Usage};
 
@@ -40,8 +40,7 @@ fn scan_page(
 ) -> Result<Page, StoreError> {
     let upper_bound = prefix_end(&mailbox.0);
     let from = match after {
-        // The least key greater than another is that key with a zero byte appended.
-        Some(after) => [&blob_key(mailbox, after)[..], &[0]].concat(),
+        Some(after) => key_after(&blob_key(mailbox, after)),
         None => mailbox.0.to_vec(),
     };
     let mut page = Page::default();
@@ -102,16 +101,12 @@ pub(super) fn message_states(
 ) -> Result<Vec<MessageState>, StoreError> {
     let state = |message: &MessageKey| {
         Ok(match stored_message(database, mailbox, *message)? {
-            Some(Message::Live(live)) if !live.is_expired(&at) => MessageState::Live(live.position),
-            Some(Message::Tombstone(until)) if at.now < until => MessageState::Tombstone,
-            Some(Message::Forwarded(entry)) if at.now < entry.expires => {
-                if entry.ack_pending {
-                    MessageState::Tombstone
-                } else {
-                    MessageState::Forwarded
-                }
-            }
-            Some(_) | None => MessageState::Absent,
+            Some(entry) if entry.is_expired(&at) => MessageState::Absent,
+            Some(Message::Live(live)) => MessageState::Live(live.position),
+            Some(Message::Tombstone(_)) => MessageState::Tombstone,
+            Some(Message::Forwarded(entry)) if entry.ack_pending => MessageState::Tombstone,
+            Some(Message::Forwarded(_)) => MessageState::Forwarded,
+            None => MessageState::Absent,
         })
     };
     messages.iter().map(state).collect()
@@ -279,8 +274,7 @@ pub(super) fn live_tombstones(
     now: Millis,
 ) -> Result<Vec<(MailboxKey, MessageKey, Millis)>, StoreError> {
     let first_live = now.0.saturating_add(1).to_be_bytes().to_vec();
-    let next =
-        after.map(|(mailbox, message, until)| [&tombstone_expiry_key(until, mailbox, message)[..], &[0]].concat());
+    let next = after.map(|(mailbox, message, until)| key_after(&tombstone_expiry_key(until, mailbox, message)));
     let mut found = Vec::new();
     database.scan(Family::TombstonesByExpiry, &next.unwrap_or_default().max(first_live), None, &mut |key, _| {
         let (until, mailbox, message) = decode_tombstone_expiry_key(key)?;

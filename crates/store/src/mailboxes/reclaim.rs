@@ -2,9 +2,10 @@
 //! the next sweep has not run yet.
 
 use super::calls::{MAX_SCANNED, SWEEP_STEP, deletion_size};
+use super::counts::set_oldest;
 use super::{Moment, expiry, reads};
 use crate::StoreError;
-use crate::backend::Backend;
+use crate::backend::{Backend, Outcome};
 use crate::clock_check::is_short_lived;
 use waystation_domain::clock::Millis;
 use waystation_domain::mailbox::MailboxKey;
@@ -29,7 +30,7 @@ pub(super) async fn reclaim<B: Backend>(backend: &B, mailbox: MailboxKey, at: Mo
     }
     match part.oldest_other {
         Some(oldest) if part.next.is_none() && left.is_empty() => {
-            backend.commit(deletion_size(1), move |stage| expiry::update_oldest(stage, mailbox, oldest)).await
+            backend.commit(deletion_size(1), move |stage| set_oldest(stage, mailbox, oldest).map(Outcome::Commit)).await
         }
         _ => Ok(()),
     }

@@ -7,7 +7,7 @@ use super::entries::{Message, decode_message};
 use super::layout::{decode_mailbox_usage, decode_message_key, decode_usage, message_key, sender_usage_key};
 use super::{MAX_MESSAGES, MAX_USAGE_ENTRIES, UsageCursor};
 use crate::StoreError;
-use crate::stage::{Family, Scan, prefix_end};
+use crate::stage::{Family, Scan, key_after, prefix_end};
 use waystation_domain::mailbox::{MailboxKey, MessageKey, SenderKey, Usage};
 
 /// One page of the usage counts, which are kept for each sender in each mailbox.
@@ -71,7 +71,7 @@ pub(super) fn sent_by(
     sender: SenderKey,
     after: Option<MessageKey>,
 ) -> Result<SentPage, StoreError> {
-    let start = after.map_or_else(|| mailbox.0.to_vec(), |after| [&message_key(mailbox, after)[..], &[0]].concat());
+    let start = after.map_or_else(|| mailbox.0.to_vec(), |after| key_after(&message_key(mailbox, after)));
     let (mut page, mut scanned) = (SentPage::default(), 0);
     database.scan(Family::Messages, &start, prefix_end(&mailbox.0).as_deref(), &mut |key, value| {
         let (_, message) = decode_message_key(key)?;

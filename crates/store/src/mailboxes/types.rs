@@ -23,6 +23,11 @@ impl Moment {
         time <= self.horizon
     }
 
+    /// Whether a blob has expired, by its age or at an expiry time of its `own`.
+    pub(crate) fn is_blob_expired(&self, id: BlobId, own: Option<Millis>) -> bool {
+        self.is_expired(id.time()) || own.is_some_and(|own| own <= self.now)
+    }
+
     /// When a blob stored at `time` expires, if the horizon keeps its distance from the time.
     #[must_use]
     pub fn expiry_of(&self, time: Millis) -> Millis {

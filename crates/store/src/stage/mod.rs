@@ -135,6 +135,11 @@ pub(super) trait Engine: Lookup + Send + Sync {
     fn end_writes(&self) {}
 }
 
+/// The least key that is greater than this one.
+pub(super) fn key_after(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
+}
+
 /// The least key that is greater than all keys with this prefix; `None` if there is none.
 pub(super) fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|byte| *byte != u8::MAX)?;
