@@ -9,18 +9,18 @@ use async_trait::async_trait;
 use bytes::Bytes;
 
 use super::database::{Call, Lane};
-use super::moves::transfer_blob;
+use super::moves::{Entry, forward_result, forwarding_entry, transfer_blob};
 use super::requests::columns::{self, Columns, only, small};
 use super::requests::{Ack, ImportBlob, MarkDelivered, Messages, PutBlob, ReadPage, ReadUsage, States};
 use super::{PostgresStore, sweeps};
 use crate::mailboxes::{check_destination, check_mailboxes, check_messages, check_sizes};
 use crate::{
-    Acked, AgeCursor, CopyState, ForwardResult, ForwardedBlob, ForwardingEntry, Import, MAX_MESSAGES,
+    Acked, AgeCursor, CopyState, ForwardResult, ForwardedBlob, ForwardingEntry, Import, MAX_MESSAGES, MAX_PAGE_BLOBS,
     MAX_USAGE_ENTRIES, Mailboxes, MessageState, Moment, NewBlob, OldestPage, Page, PageLimit, Put, SenderPage,
     SentPage, StoreError, StoredBlob, Sweep, Tail, TombstonePage, TransferBlob, UsageCursor, UsagePage,
 };
 use waystation_domain::clock::Millis;
-use waystation_domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, SenderKey, Usage};
+use waystation_domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey, Quota, SenderKey, Usage};
 
 #[async_trait]
 impl Mailboxes for PostgresStore {
@@ -217,7 +217,27 @@ impl Mailboxes for PostgresStore {
         limit: PageLimit,
         at: Moment,
     ) -> Result<OldestPage, StoreError> {
-        self.read_oldest(after, hops, limit, at).await
+        let first_live = (columns::first_live_stamp(at), -1, MailboxKey([0; 32]));
+        let key = |AgeCursor(id, mailbox)| (columns::stamp(id), columns::message(id.message()), mailbox);
+        let (stamp, message, mailbox) = after.map_or(first_live, |after| key(after).max(first_live));
+        let call = Call::new("oldest_v1")
+            .value(stamp)
+            .value(message)
+            .value(mailbox)
+            .value(i16::from(hops))
+            .value(small(limit.clamped().blobs))
+            .value(small(limit.clamped().bytes))
+            .value(columns::now(at))
+            .value(columns::horizon(at));
+        let mut page = OldestPage::default();
+        for row in self.database.read(call).await? {
+            if row.column::<Option<&[u8]>>("body")?.is_some() {
+                page.blobs.push(transfer_blob(&row)?);
+            } else {
+                page.next = Some(AgeCursor(BlobId::new(row.stamp("stamp")?, row.message()?), row.mailbox()?));
+            }
+        }
+        Ok(page)
     }
 
     async fn get_for_transfer(
@@ -241,8 +261,7 @@ impl Mailboxes for PostgresStore {
         let BlobPosition { rank, id } = position;
         let blob = NewBlob { mailbox, message: id.message(), rank, from, header, receipt, body, lifetime: None };
         let put = self.checked(blob, expires, quota, at)?;
-        if at.is_expired(id.time()) || expires.is_some_and(|expires| expires <= at.now) || self.progress.has_passed(id)
-        {
+        if at.is_blob_expired(id, expires) || self.progress.has_passed(id) {
             return Ok(Import::Expired);
         }
         self.database.write(Lane::Of(mailbox), ImportBlob { put, id, hops, delivered }).await
@@ -266,7 +285,15 @@ impl Mailboxes for PostgresStore {
     ) -> Result<Vec<ForwardResult>, StoreError> {
         check_messages(&blobs)?;
         check_destination(&destination)?;
-        self.forward_blobs(&blobs, &destination, at).await
+        let call = Call::new("forward_v1")
+            .array(blobs.iter().map(|blob| blob.mailbox))
+            .array(blobs.iter().map(|blob| columns::message(blob.id.message())))
+            .array(blobs.iter().map(|blob| columns::stamp(blob.id)))
+            .array(blobs.iter().map(|blob| columns::stamp(blob.remote_id)))
+            .value(destination.to_vec())
+            .value(columns::now(at))
+            .value(columns::horizon(at));
+        self.database.write(Lane::Any, call).await?.iter().map(forward_result).collect()
     }
 
     async fn end_forwarding(
@@ -291,7 +318,15 @@ impl Mailboxes for PostgresStore {
         limit: usize,
         at: Moment,
     ) -> Result<Vec<(MailboxKey, ForwardingEntry)>, StoreError> {
-        self.read_forwarding_entries(of, after, limit, at).await
+        let (first, last) = of.map_or((MailboxKey([0; 32]), MailboxKey([u8::MAX; 32])), |mailbox| (mailbox, mailbox));
+        let (mailbox, message) = after.map_or((first, -1), |(mailbox, message)| (mailbox, columns::message(message)));
+        let call = Call::new("forwarding_entries_v1")
+            .value(mailbox)
+            .value(message)
+            .value(last)
+            .value(small(limit.clamp(1, MAX_PAGE_BLOBS)))
+            .value(columns::now(at));
+        self.database.read(call).await?.iter().map(forwarding_entry).collect()
     }
 
     async fn tombstones(
@@ -300,7 +335,16 @@ impl Mailboxes for PostgresStore {
         limit: usize,
         at: Moment,
     ) -> Result<Vec<(MailboxKey, MessageKey, Millis)>, StoreError> {
-        self.read_tombstones(after, limit, at).await
+        let first = (MailboxKey([0; 32]), -1);
+        let (mailbox, message) = after.map_or(first, |(mailbox, message, _)| (mailbox, columns::message(message)));
+        // A function would need a migration, which the role of the nodes may not be allowed to run.
+        let call = Call::select(
+            "tombstones WHERE (mailbox, message) > ($1, $2) AND destination IS NULL AND expires > $3 \
+             ORDER BY mailbox, message LIMIT $4",
+        );
+        let call = call.value(mailbox).value(message).value(columns::now(at));
+        let rows = self.database.read(call.value(small(limit.clamp(1, MAX_PAGE_BLOBS)))).await?;
+        rows.iter().map(|row| Ok((row.mailbox()?, row.message()?, row.time("expires")?))).collect()
     }
 
     async fn import_tombstones(
@@ -308,7 +352,7 @@ impl Mailboxes for PostgresStore {
         tombstones: Vec<(MailboxKey, MessageKey, Millis)>,
         at: Moment,
     ) -> Result<(), StoreError> {
-        self.write_tombstones(tombstones, at).await
+        self.import_entries(tombstones.into_iter().map(Entry::tombstone).collect(), at).await
     }
 
     async fn import_forwarding_entries(
@@ -316,7 +360,8 @@ impl Mailboxes for PostgresStore {
         entries: Vec<(MailboxKey, ForwardingEntry)>,
         at: Moment,
     ) -> Result<(), StoreError> {
-        self.write_forwarding_entries(entries, at).await
+        entries.iter().try_for_each(|(_, entry)| check_destination(&entry.destination))?;
+        self.import_entries(entries.into_iter().map(Entry::forwarded).collect(), at).await
     }
 }
 

@@ -12,7 +12,7 @@
 //! | `requests` | arguments and answers of the calls that are sent in batches |
 //! | `mailboxes`, `records` | implement [`Mailboxes`](super::Mailboxes) and [`Records`](super::Records) |
 //! | `sweeps` | sweeps and purges, in steps |
-//! | `moves` | blobs and entries that move between stores |
+//! | `moves` | the rows of blobs and entries that move between stores |
 
 mod connect;
 mod database;

@@ -4,8 +4,6 @@
 //! A migration that was released never changes. A new one only adds: tables, columns with defaults, and functions with
 //! a new version in their names. So nodes of the release before go on while the first new one starts.
 
-use std::fmt::Write as _;
-
 use waystation_domain::digest;
 
 /// The table that holds the version of the schema.
@@ -63,26 +61,21 @@ pub fn schema_sql(schema: &str, role: Option<&str>) -> String {
          {META}\n{SEARCH_PATH}",
         literal = schema.replace('\'', "''"),
     );
-    // Writing to a string does not fail.
     for (version, files) in (1..).zip(MIGRATIONS) {
-        write!(
-            sql,
+        sql += &format!(
             "\nDO $migration$ BEGIN IF (SELECT version FROM meta) < {version} THEN\n\n{}\n\
              UPDATE meta SET version = {version};\nEND IF; END $migration$;\n",
             files.join("\n")
-        )
-        .ok();
+        );
     }
     if let Some(role) = role.map(quoted) {
-        write!(
-            sql,
+        sql += &format!(
             "\nGRANT USAGE ON SCHEMA {name} TO {role};\n\
              GRANT SELECT ON meta TO {role};\n\
              GRANT SELECT, INSERT, UPDATE, DELETE ON {} TO {role};\n\
              GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA {name} TO {role};\n",
             TABLES.join(", ")
-        )
-        .ok();
+        );
     }
     sql + "\nCOMMIT;\n"
 }

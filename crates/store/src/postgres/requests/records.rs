@@ -53,7 +53,7 @@ impl Request for Apply {
             .array(batch.iter().map(|change| columns::time(change.now)))
             .array(writes().map(|write| small(keys.partition_point(|key| *key <= &write.key()[..]))))
             .array(writes().map(value))
-            .array(writes().map(|write| record(write)?.expires.map(columns::time)))
+            .array(writes().map(|write| write.record()?.expires.map(columns::time)))
             .array(writes().map(|write| matches!(write, Write::PutIf { .. })))
             .array(writes().map(expected))
     }
@@ -98,15 +98,8 @@ pub fn read_record(row: &Row) -> Result<Record, Failure> {
     Ok(Record { value: row.bytes("value")?, expires: row.optional_time("expires")? })
 }
 
-fn record(write: &Write) -> Option<&Record> {
-    match write {
-        Write::Put { record, .. } | Write::PutIf { record, .. } => Some(record),
-        Write::Delete { .. } => None,
-    }
-}
-
 fn value(write: &Write) -> Option<&[u8]> {
-    record(write).map(|record| &record.value[..])
+    write.record().map(|record| &record.value[..])
 }
 
 fn expected(write: &Write) -> Option<&[u8]> {
