@@ -51,13 +51,12 @@ pub fn accept_copy(data_dir: &Path) -> Result<FirstStart, BackupError> {
     let store = data_dir.join(STORE);
     // Usually there is none. If it cannot be deleted, the next streamed backup reports that.
     let _ = fs::remove_dir_all(store.join(OUTGOING));
-    if found != FirstStart::Whole {
-        not_whole(data_dir, rocks::signs_of_bad_copy(&store))?;
-    }
     if found == FirstStart::Whole {
         // A sync mark left over from the previous store would make the restored backup look truncated. Usually the file
         // does not exist, so the error is ignored.
         let _ = fs::remove_file(store.join(SYNC_MARK));
+    } else {
+        not_whole(data_dir, rocks::signs_of_bad_copy(&store))?;
     }
     if found != FirstStart::NoList {
         // In this order, a crash leaves only the list in the store, which is enough for the next start.

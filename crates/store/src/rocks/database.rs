@@ -40,14 +40,6 @@ impl Database {
         &self.rocks
     }
 
-    /// Number of entries in a family, as RocksDB estimates.
-    pub(super) fn estimate(&self, family: Family) -> u64 {
-        let estimate = self.handle(family).ok().and_then(|handle| {
-            self.rocks.property_int_value_cf(handle, rocksdb::properties::ESTIMATE_NUM_KEYS).ok().flatten()
-        });
-        estimate.unwrap_or(0)
-    }
-
     /// Writes all changes or none. They are durable when it returns `Ok`.
     ///
     /// The bytes of a blob are copied here into the batch, by RocksDB into the log's buffer and a memtable, and by the

@@ -103,7 +103,7 @@ impl RocksStore {
     /// # Errors
     /// The system's error.
     pub fn free_bytes(&self) -> std::io::Result<u64> {
-        reserve::free_bytes(self.reserve.path())
+        reserve::free_bytes(self.path())
     }
 
     /// Bytes on its disk that new blobs leave free.

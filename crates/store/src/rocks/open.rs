@@ -45,17 +45,15 @@ pub(super) fn open_as(path: &Path, own: &RocksOptions, is_truncated: bool) -> Re
         require_logs(&absent, path, &database)?;
     }
     let database = open_any_format(path, own)?;
-    let current = FORMAT.to_string();
-    match database.format().map_err(|error| translate_error(path, &error))? {
-        Some(format) if format == current.as_bytes() => return Ok(database),
-        Some(format) => return Err(wrong_format(path, String::from_utf8_lossy(&format).into_owned())),
-        // No marker: a first start, or one that was interrupted before it stored anything.
-        None if database.is_empty()? => {}
-        // The format marker was in the truncated part.
-        None if is_truncated => {}
-        None => return Err(wrong_format(path, "unknown".to_owned())),
+    if has_format_marker(path, &database)? {
+        return Ok(database);
     }
-    database.set_format(current.as_bytes()).map_err(|error| translate_error(path, &error))?;
+    // No marker: a first start, or one that was interrupted before it stored anything. Or the marker was in the
+    // truncated part.
+    if !database.is_empty()? && !is_truncated {
+        return Err(wrong_format(path, "unknown"));
+    }
+    database.set_format(FORMAT.to_string().as_bytes()).map_err(|error| translate_error(path, &error))?;
     Ok(database)
 }
 
@@ -72,12 +70,15 @@ fn open_any_format(path: &Path, own: &RocksOptions) -> Result<Database, StoreErr
 pub(super) fn open_read_only(path: &Path, own: &RocksOptions) -> Result<Database, StoreError> {
     let database = open_any_format_read_only(path, own)?;
     require_logs(&wal_list::absent(path), path, &database)?;
+    if has_format_marker(path, &database)? { Ok(database) } else { Err(wrong_format(path, "unknown")) }
+}
+
+/// Whether the store has a format marker. Fails if that names another format than [`FORMAT`].
+fn has_format_marker(path: &Path, database: &Database) -> Result<bool, StoreError> {
     match database.format().map_err(|error| translate_error(path, &error))? {
-        Some(format) if format == FORMAT.to_string().as_bytes() => Ok(database),
-        format => {
-            let found = format.map_or_else(|| "unknown".into(), |format| String::from_utf8_lossy(&format).into_owned());
-            Err(wrong_format(path, found))
-        }
+        Some(format) if format == FORMAT.to_string().as_bytes() => Ok(true),
+        Some(format) => Err(wrong_format(path, &String::from_utf8_lossy(&format))),
+        None => Ok(false),
     }
 }
 
@@ -145,8 +146,8 @@ fn is_foreign(path: &Path, found: &[String]) -> Result<bool, rocksdb::Error> {
         || DB::open_for_read_only(&Options::default(), path, false)?.iterator(IteratorMode::Start).next().is_some())
 }
 
-fn wrong_format(path: &Path, found: String) -> StoreError {
-    StoreError::WrongFormat { path: path.to_owned(), found, supported: FORMAT }
+fn wrong_format(path: &Path, found: &str) -> StoreError {
+    StoreError::WrongFormat { path: path.to_owned(), found: found.to_owned(), supported: FORMAT }
 }
 
 /// Translates RocksDB's error.

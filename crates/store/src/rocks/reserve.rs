@@ -21,6 +21,7 @@ pub(super) fn free_bytes(path: &Path) -> io::Result<u64> {
 }
 
 /// Keeps `bytes` of a disk free.
+#[derive(Default)]
 pub(super) struct Reserve {
     path: PathBuf,
     bytes: u64,
@@ -42,17 +43,7 @@ struct FreeSpace {
 impl Reserve {
     /// Keeps `bytes` free on the disk of `path`.
     pub(super) fn new(path: &Path, bytes: u64) -> Self {
-        Self {
-            path: path.to_owned(),
-            bytes,
-            last: Mutex::default(),
-            has_refused: AtomicBool::new(false),
-            lent: AtomicU64::new(0),
-        }
-    }
-
-    pub(super) fn path(&self) -> &Path {
-        &self.path
+        Self { path: path.to_owned(), bytes, ..Self::default() }
     }
 
     pub(super) fn bytes(&self) -> u64 {

@@ -20,6 +20,9 @@ pub const MAX_DAMAGE: usize = 20;
 /// The block cache can be small, because everything is read once.
 const CACHE_BYTES: usize = 4 << 20;
 
+/// The number of entries in a family, as RocksDB estimates.
+const ESTIMATED_ENTRIES: &str = "rocksdb.estimate-num-keys";
+
 /// The result of verifying a store.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Verification {
@@ -67,7 +70,7 @@ pub fn verify(path: &Path, mut report: impl FnMut(&Verification) -> bool) -> Res
         }
         Err(error) => return Err(error),
     };
-    found.expected = Family::ALL.iter().map(|family| database.estimate(*family)).sum();
+    found.expected = Family::ALL.iter().map(|family| database.number_of(*family, ESTIMATED_ENTRIES).unwrap_or(0)).sum();
     let mut audit = Audit::default();
     let mut reported = (0, 0);
     for family in Family::ALL {

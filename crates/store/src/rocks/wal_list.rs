@@ -30,6 +30,7 @@ const NEW_FILE: &str = "WAL_LIST.dbtmp";
 pub(super) const LOG: &str = ".log";
 
 /// The list of an open store.
+#[derive(Default)]
 pub(super) struct WalList {
     store: PathBuf,
     /// The numbers of the logs, oldest first.
@@ -47,8 +48,7 @@ pub(super) struct WalList {
 impl WalList {
     /// An empty list for the store in that directory; the first call of [`WalList::update`] reads its logs.
     pub(super) fn new(store: &Path) -> Self {
-        let store = store.to_owned();
-        Self { store, listed: Vec::new(), written_for: None, oldest: 0, newest_bytes: 0, synced: BTreeMap::new() }
+        Self { store: store.to_owned(), ..Self::default() }
     }
 
     /// The synced lengths of the logs that RocksDB needs, by their numbers.
