@@ -30,9 +30,7 @@ impl FromStr for KeyDigest {
     type Err = hex::FromHexError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let mut digest = [0; 32];
-        hex::decode_to_slice(text, &mut digest)?;
-        Ok(Self(digest))
+        hex::FromHex::from_hex(text).map(Self)
     }
 }
 
@@ -85,13 +83,10 @@ impl RelayCertificate {
     /// Returns whether it names this relay.
     #[must_use]
     pub fn match_relay(&self, relay: &str) -> RelayMatch {
-        let is_it = |name: &String| name == relay;
-        match self.relays.is_empty() {
-            false if self.relays.iter().any(is_it) => RelayMatch::Named,
-            false => RelayMatch::OtherRelays,
-            true if self.hosts.iter().any(is_it) => RelayMatch::Named,
-            true => RelayMatch::Unnamed,
+        if self.relays().any(|name| name == relay) {
+            return RelayMatch::Named;
         }
+        if self.relays.is_empty() { RelayMatch::Unnamed } else { RelayMatch::OtherRelays }
     }
 }
 
