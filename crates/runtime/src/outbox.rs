@@ -11,7 +11,7 @@ use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
 use futures::task::AtomicWaker;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
 use super::ack_delay::AckDelay;
@@ -58,7 +58,7 @@ pub enum PushError {
 }
 
 /// The connection's next step.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Next {
     /// Write this message.
     Write(Outgoing),
@@ -129,8 +129,12 @@ pub enum Timing {
 const SPARE_SLOTS: usize = 64;
 
 impl Queue {
+    fn is_closed(&self) -> bool {
+        self.gone || self.end.is_some()
+    }
+
     fn has_room(&self, bytes: usize, limit: usize) -> bool {
-        self.gone || self.end.is_some() || self.bytes == 0 || self.bytes + bytes <= limit / 2
+        self.is_closed() || self.bytes == 0 || self.bytes + bytes <= limit / 2
     }
 }
 
@@ -176,19 +180,14 @@ impl Outbox {
     /// As [`Outbox::push`].
     pub fn push_with(&self, message: Outgoing, timing: Timing) -> Result<(), PushError> {
         let mut queue = self.inner.queue.lock();
-        if queue.gone || queue.end.is_some() {
+        if queue.is_closed() {
             return Err(PushError::Closed);
         }
         let bytes_before = queue.bytes;
         let is_full = bytes_before + message.len() > self.inner.limit;
         // Messages from other nodes cannot wait for the budget, because they would hold up their link.
         if is_full || (message.len() > SMALL_BYTES && self.account().budget().is_overdrawn()) {
-            queue.messages = VecDeque::new();
-            queue.bytes = 0;
-            queue.end = Some(if is_full { Next::Overflow } else { Next::Cut("memory") });
-            drop(queue);
-            self.inner.waker.wake();
-            self.inner.progress.wake();
+            self.disconnect(queue, if is_full { Next::Overflow } else { Next::Cut("memory") });
             return Err(PushError::Full);
         }
         queue.bytes += message.len();
@@ -265,8 +264,7 @@ impl Outbox {
     pub async fn wait_for_room(&self, bytes: usize, window: usize) {
         let window = window.min(self.inner.limit / 2);
         let outcome = |queue: &mut Queue| {
-            let is_open = !queue.gone && queue.end.is_none();
-            queue.awaits_room = is_open && queue.bytes > 0 && queue.bytes + bytes > window;
+            queue.awaits_room = !queue.is_closed() && queue.bytes > 0 && queue.bytes + bytes > window;
             (!queue.awaits_room).then_some(())
         };
         poll_fn(|context| self.poll_progress(context, outcome)).await;
@@ -315,10 +313,14 @@ impl Outbox {
 
     /// Disconnects without a close frame and drops the queue. This takes effect even after [`Outbox::close`].
     pub fn cut(&self, reason: &'static str) {
-        let mut queue = self.inner.queue.lock();
+        self.disconnect(self.inner.queue.lock(), Next::Cut(reason));
+    }
+
+    /// Drops the queued messages, makes `end` the connection's next step, and wakes all who wait.
+    fn disconnect(&self, mut queue: MutexGuard<'_, Queue>, end: Next) {
         queue.messages = VecDeque::new();
         queue.bytes = 0;
-        queue.end = Some(Next::Cut(reason));
+        queue.end = Some(end);
         drop(queue);
         self.inner.waker.wake();
         self.inner.progress.wake();
@@ -357,8 +359,7 @@ impl Outbox {
     /// Whether the outbox accepts no more messages.
     #[must_use]
     pub fn is_closed(&self) -> bool {
-        let queue = self.inner.queue.lock();
-        queue.gone || queue.end.is_some()
+        self.inner.queue.lock().is_closed()
     }
 
     /// The connection has ended: drops the queue, and refuses further messages.
@@ -413,17 +414,10 @@ impl Outbox {
             }
             return Poll::Ready(Next::Write(message));
         }
-        match &queue.end {
-            Some(Next::Close(code, reason)) => Poll::Ready(Next::Close(*code, reason)),
-            Some(Next::Cut(reason)) => Poll::Ready(Next::Cut(reason)),
-            Some(_) => Poll::Ready(Next::Overflow),
-            None => {
-                if std::mem::take(&mut queue.probe) {
-                    return Poll::Ready(Next::Probe);
-                }
-                Poll::Pending
-            }
+        if let Some(end) = &queue.end {
+            return Poll::Ready(end.clone());
         }
+        if std::mem::take(&mut queue.probe) { Poll::Ready(Next::Probe) } else { Poll::Pending }
     }
 }
 
