@@ -2,18 +2,13 @@
 
 use jiff::Timestamp;
 use jiff::civil::DateTime;
+use jiff::fmt::temporal::DateTimePrinter;
 use jiff::tz::Offset;
 
 use waystation_domain::clock::Millis;
 
-/// Length of a written timestamp, in bytes: `2026-01-02T03:04:05.678Z`.
-pub const TIMESTAMP_BYTES: usize = 24;
-
 /// Longest text that is parsed. The longest useful one, with nanoseconds and offset, has 35 bytes.
 const MAX_TEXT_BYTES: usize = 64;
-
-/// 9999-12-30T22:00:00.999Z, the latest time that `jiff` can represent.
-const LAST: i64 = 253_402_207_200_999;
 
 /// Parses a timestamp; `None` if `text` is not a date.
 ///
@@ -33,42 +28,21 @@ pub fn parse(text: &str) -> Option<Millis> {
     Some(Millis(u64::try_from(parsed.as_millisecond()).unwrap_or(0)))
 }
 
-/// Writes `at` as `toISOString` does, without heap allocation. Later times than the year 9999 are written as its end.
-#[must_use]
-pub fn to_bytes(at: Millis) -> [u8; TIMESTAMP_BYTES] {
-    let millis = i64::try_from(at.0).unwrap_or(LAST).min(LAST);
-    let time = Offset::UTC.to_datetime(Timestamp::from_millisecond(millis).unwrap_or(Timestamp::MAX));
-    let mut out = *b"0000-00-00T00:00:00.000Z";
-    put(&mut out[0..4], time.year());
-    put(&mut out[5..7], i16::from(time.month()));
-    put(&mut out[8..10], i16::from(time.day()));
-    put(&mut out[11..13], i16::from(time.hour()));
-    put(&mut out[14..16], i16::from(time.minute()));
-    put(&mut out[17..19], i16::from(time.second()));
-    put(&mut out[20..23], time.millisecond());
-    out
-}
-
-/// Returns `at` as a string in the format of [`to_bytes`].
+/// Writes `at` as `toISOString` does: `2026-01-02T03:04:05.678Z`. Times after the year 9999 are written as its end.
 #[must_use]
 pub fn format(at: Millis) -> String {
-    // The timestamp is ASCII, so the conversion cannot fail.
-    std::str::from_utf8(&to_bytes(at)).unwrap_or_default().to_owned()
-}
-
-/// Fills `digits` with the decimal digits of `number`, which must not be negative, right-aligned.
-fn put(digits: &mut [u8], number: i16) {
-    let mut rest = number.unsigned_abs();
-    for digit in digits.iter_mut().rev() {
-        *digit = b'0' + (rest % 10) as u8;
-        rest /= 10;
-    }
+    let millis = i64::try_from(at.0).unwrap_or(i64::MAX);
+    let time = Timestamp::from_millisecond(millis).unwrap_or(Timestamp::MAX);
+    DateTimePrinter::new().precision(Some(3)).timestamp_to_string(&time)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    /// 9999-12-30T22:00:00.999Z, the latest time that `jiff` can represent.
+    const LAST: i64 = 253_402_207_200_999;
 
     const SAMPLE: Millis = Millis(1_767_323_045_678);
 

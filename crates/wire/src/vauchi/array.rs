@@ -66,7 +66,8 @@ fn max_elements(json: &[u8]) -> usize {
     (commas + 1).min(json.len() / 2)
 }
 
-fn skip_space(json: &[u8], mut at: usize) -> usize {
+/// Returns the first position from `at` on that has no white space.
+pub(super) fn skip_space(json: &[u8], mut at: usize) -> usize {
     while let Some(b' ' | b'\n' | b'\r' | b'\t') = json.get(at) {
         at += 1;
     }

@@ -114,9 +114,7 @@ impl<'a> Cursor<'a> {
 
     /// Skips white space and returns the next byte without consuming it.
     fn peek(&mut self) -> Option<u8> {
-        while let Some(b' ' | b'\n' | b'\r' | b'\t') = self.json.get(self.at) {
-            self.at += 1;
-        }
+        self.at = array::skip_space(self.json, self.at);
         self.json.get(self.at).copied()
     }
 

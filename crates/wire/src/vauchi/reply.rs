@@ -166,9 +166,7 @@ impl Reply {
             }
             Payload::Challenge { challenge } => {
                 // The response to a challenge of another length could pass for a signed nonce and time.
-                let mut bytes = [0; NONCE_BYTES];
-                hex::decode_to_slice(challenge, &mut bytes).map_err(|_| DecodeError::Malformed)?;
-                Self::Challenge(bytes)
+                Self::Challenge(hex::FromHex::from_hex(challenge).map_err(|_| DecodeError::Malformed)?)
             }
             Payload::EncryptedUpdate {} => delivery(0, contents.len())?,
             Payload::BlobPart { offset, total } => delivery(offset, total)?,

@@ -68,8 +68,7 @@ impl RecoveryKeyHash {
     /// Reads 64 hex digits of either case.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        let mut hash = [0; 32];
-        hex::decode_to_slice(text, &mut hash).ok().map(|()| Self(hash))
+        hex::FromHex::from_hex(text).ok().map(Self)
     }
 }
 
