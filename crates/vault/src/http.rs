@@ -123,7 +123,6 @@ impl VaultService {
                 self.accepted(&request, remaining.unwrap_or_else(|| self.remaining(&vault)), submitter.token)
             }
             Some(Outcome::Answered(answer)) => response(&answer),
-            Some(Outcome::Duplicate) => self.refused_for(&vault, &Refusal::Duplicate(request)),
             Some(Outcome::Refused(refusal)) => self.refused_for(&vault, &refusal),
             None => self.refused_for(&vault, &Refusal::Unavailable),
         }

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use futures::StreamExt;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
@@ -127,10 +126,8 @@ impl VaultLookup for Arc<Vaults> {
             || matches!(presence.locate(&principal).await, Located::At { liveness: Liveness::Live, .. })
     }
 
-    fn notify(&self, vault: &VaultId, payload: Bytes) {
-        if let Ok(payload) = std::str::from_utf8(&payload) {
-            Vaults::notify(self, vault, frame::write("pairing_claim", payload, time::now()));
-        }
+    fn notify(&self, vault: &VaultId, payload: &str) {
+        Vaults::notify(self, vault, frame::write("pairing_claim", payload, time::now()));
     }
 
     async fn is_owned(&self, vault: &VaultId) -> bool {

@@ -198,8 +198,7 @@ impl Record {
 
     /// Adds `node` to the replicas, which are told of the request's end.
     pub fn add_replica(&mut self, node: Remote) {
-        let is_origin = matches!(&self.origin, Origin::Remote(origin) if *origin == node);
-        if !is_origin && !self.replicas.contains(&node) {
+        if !self.has_origin(&node) && !self.replicas.contains(&node) {
             if self.replicas.len() >= MAX_REPLICAS {
                 self.replicas.remove(0);
             }
@@ -230,6 +229,11 @@ impl Record {
         }
     }
 
+    /// Whether the agent waits for the answer at `node`.
+    pub fn has_origin(&self, node: &Remote) -> bool {
+        matches!(&self.origin, Origin::Remote(origin) if origin == node)
+    }
+
     /// Whether an agent in another cluster waits for the answer.
     pub fn is_from_caller(&self) -> bool {
         matches!(self.origin, Origin::Remote(Remote::Caller(_)))
@@ -243,6 +247,11 @@ impl Record {
     /// Whether the request was sent to `node` as the vault's presumed node.
     pub fn is_located_at(&self, node: &Remote) -> bool {
         matches!(&self.location, Location::Remote(at) if at == node)
+    }
+
+    /// Whether the request has no answer, and its vault's location is unknown.
+    pub fn is_unrouted(&self) -> bool {
+        self.is_open() && self.location == Location::Unknown
     }
 
     /// Approximate memory, in bytes.

@@ -259,8 +259,7 @@ impl VaultSocket {
     async fn send_pending_claims(&self, vault: &VaultId) {
         match self.parts.pairing.pending_claims(vault, time::now()).await {
             Ok(claims) => {
-                for claim in &claims {
-                    let payload = std::str::from_utf8(claim).unwrap_or_default();
+                for payload in &claims {
                     self.send(frame::write("pairing_claim", payload, time::now()));
                 }
             }

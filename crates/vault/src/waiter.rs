@@ -52,8 +52,6 @@ pub enum Outcome {
     },
     /// Answered already: 200, with a frame for an agent.
     Answered(Utf8Bytes),
-    /// The same request is pending already: 409.
-    Duplicate,
     /// Refused, or given up.
     Refused(Refusal),
 }

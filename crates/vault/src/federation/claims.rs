@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::pairing::{Decision, ForwardError, ForwardResult, MAX_NAMED_CLAIMS, Pairing, UNDECIDED_TTL};
+use crate::pairing::{Decision, ForwardError, ForwardResult, MAX_NAMED_CLAIMS, Pairing, UNDECIDED_TTL, is_id};
 use waystation_cluster::federation_api::{Caller, ClusterName};
 use waystation_cluster::links::AskError;
 use waystation_cluster::presence::Located;
@@ -16,7 +16,6 @@ use waystation_cluster::proto::{self, frame::Body, reply};
 use waystation_cluster::quota::{Limits, Permit, Permits, Tenant};
 use waystation_domain::clock::Millis;
 use waystation_domain::ids::VaultId;
-use waystation_domain::limits::MAX_ID_BYTES;
 use waystation_domain::principal::Principal;
 use waystation_platform::time;
 use waystation_wire::dcp::claim::Claim;
@@ -199,10 +198,6 @@ fn to_proto(decision: Decision) -> proto::PairingFound {
         ClaimStatus::Expired => Status::Expired,
     };
     proto::PairingFound { status: status.into(), agent_id: decision.agent_id.unwrap_or_default() }
-}
-
-fn is_id(text: &str) -> bool {
-    !text.is_empty() && text.len() <= MAX_ID_BYTES
 }
 
 #[cfg(test)]

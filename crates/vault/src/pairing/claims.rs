@@ -4,12 +4,11 @@
 //! Each claim is one record, found by its id. While the claim is pending, a second, small record lists it under its
 //! vault and queue. So a vault that registers finds its pending claims, however many others have ended.
 
-use bytes::Bytes;
 use futures::future::try_join_all;
 use serde_json::json;
 
 use super::recent_claims::RecentClaims;
-use super::records::{self, RecordHeader, StoredRecord};
+use super::records::{RecordHeader, StoredRecord};
 use super::{Pairing, PairingError, PairingResponse};
 use waystation_cluster::replicated_records::MAX_TAGGED;
 use waystation_cluster::replicated_records::SharedKind;
@@ -42,7 +41,7 @@ pub enum ResolveError {
     NotOwner,
     /// The decision could not be stored.
     #[error("Pairing is unavailable; try again")]
-    Unavailable(#[source] PairingError),
+    Unavailable(#[from] PairingError),
 }
 
 impl ResolveError {
@@ -53,12 +52,6 @@ impl ResolveError {
             Self::VaultMismatch | Self::NotOwner => "RELAY_UNAUTHORIZED",
             Self::Unavailable(_) => "RELAY_UNAVAILABLE",
         }
-    }
-}
-
-impl From<PairingError> for ResolveError {
-    fn from(error: PairingError) -> Self {
-        Self::Unavailable(error)
     }
 }
 
@@ -109,7 +102,7 @@ impl Pairing {
     ///
     /// # Errors
     /// [`PairingError`].
-    pub async fn pending_claims(&self, vault: &VaultId, now: Millis) -> Result<Vec<Bytes>, PairingError> {
+    pub async fn pending_claims(&self, vault: &VaultId, now: Millis) -> Result<Vec<String>, PairingError> {
         self.pending(vault, now).await?.iter().map(|found| payload(&found.value)).collect()
     }
 
@@ -192,7 +185,7 @@ impl Pairing {
         let stored = StoredClaim::new(claim_id(rand::random()), claim, invited.clone(), now);
         self.enqueue(&queue, &stored, now).await?;
         if let Queue::Invited(vault) | Queue::Named(vault) = queue {
-            self.inner.vaults.notify(vault, payload(&stored)?);
+            self.inner.vaults.notify(vault, &payload(&stored)?);
         }
         Ok(stored)
     }
@@ -218,7 +211,7 @@ impl Pairing {
         let expires = now.plus(CLAIM_TIMEOUT);
         let header =
             RecordHeader { kind: SharedKind::PairingWaiting, id: &claim.claim_id, tag: &tag, replaces: 0, expires };
-        Ok(records::write(self.records(), header, &true).await?)
+        Ok(self.write_record(header, &true).await?)
     }
 
     fn admit(&self, recent: &RecentClaims, claim: &StoredClaim, now: Millis) -> Result<(), PairingResponse> {
@@ -235,7 +228,7 @@ impl Pairing {
         claim_id: &str,
         now: Millis,
     ) -> Result<Option<StoredRecord<StoredClaim>>, PairingError> {
-        let mut found = records::read::<StoredClaim>(self.records(), SharedKind::PairingClaim, claim_id, now).await?;
+        let mut found = self.read_record::<StoredClaim>(SharedKind::PairingClaim, claim_id, now).await?;
         if let Some(found) = &mut found {
             found.value.expire(now);
         }
@@ -250,24 +243,23 @@ impl Pairing {
             replaces: version,
             expires: claim.forget_at(),
         };
-        records::write(self.records(), header, claim).await
+        self.write_record(header, claim).await
     }
 
     /// The claim ids in a queue, and whether each claim is still pending.
     async fn queued(&self, tag: &str, now: Millis) -> Result<Vec<(String, bool)>, PairingError> {
-        records::tagged(self.records(), SharedKind::PairingWaiting, tag, now).await
+        self.tagged_records(SharedKind::PairingWaiting, tag, now).await
     }
 
     /// Removes a claim from its queue, if it is in one.
     pub(super) async fn dequeue(&self, claim_id: &str, now: Millis) -> Result<(), PairingError> {
-        let Some(found) = records::read::<bool>(self.records(), SharedKind::PairingWaiting, claim_id, now).await?
-        else {
+        let Some(found) = self.read_record::<bool>(SharedKind::PairingWaiting, claim_id, now).await? else {
             return Ok(());
         };
         let StoredRecord { tag, version, expires, .. } = found;
         let header =
             RecordHeader { kind: SharedKind::PairingWaiting, id: claim_id, tag: &tag, replaces: version, expires };
-        records::write(self.records(), header, &false).await
+        self.write_record(header, &false).await
     }
 
     /// Updates the statistics of a claim. Returns false if this node has not seen the claim.
@@ -281,8 +273,8 @@ pub(super) fn is_limit_reached(refused: &PairingResponse) -> bool {
     refused.status == 429
 }
 
-fn payload(claim: &StoredClaim) -> Result<Bytes, PairingError> {
-    Ok(serde_json::to_vec(claim)?.into())
+fn payload(claim: &StoredClaim) -> Result<String, PairingError> {
+    Ok(serde_json::to_string(claim)?)
 }
 
 #[cfg(test)]

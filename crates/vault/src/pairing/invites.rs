@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::recent_claims::has_room;
-use super::records::{self, RecordHeader};
+use super::records::RecordHeader;
 use super::{Pairing, PairingError, PairingResponse};
 use waystation_cluster::replicated_records::SharedKind;
 use waystation_domain::clock::Millis;
@@ -49,7 +49,7 @@ impl Pairing {
 
     /// The vault for which an invite was registered.
     pub(super) async fn vault_of_invite(&self, invite_id: &str, now: Millis) -> Result<Option<VaultId>, PairingError> {
-        let found = records::read::<String>(self.records(), SharedKind::PairingInvite, invite_id, now).await?;
+        let found = self.read_record::<String>(SharedKind::PairingInvite, invite_id, now).await?;
         Ok(found.map(|found| VaultId::from(&*found.value)))
     }
 
@@ -58,7 +58,7 @@ impl Pairing {
         let group = format!("invite/{vault}");
         let permit = self.inner.in_progress.take_one(group.clone(), MAX_VAULT_INVITES);
         let others = self.inner.in_progress.used(&group).saturating_sub(1);
-        let known = records::tagged::<String>(self.records(), SharedKind::PairingInvite, vault, now).await?.len();
+        let known = self.tagged_records::<String>(SharedKind::PairingInvite, vault, now).await?.len();
         let own = self.client.map_or(0, |client| {
             let tried = self.inner.invites.get_with((invite.vault_id.clone(), client), Arc::default);
             tried.fetch_add(1, Ordering::Relaxed)
@@ -70,7 +70,7 @@ impl Pairing {
         let expires = now.plus(INVITE_TTL);
         let header =
             RecordHeader { kind: SharedKind::PairingInvite, id: &invite.invite_id, tag: vault, replaces: 0, expires };
-        Ok(records::write(self.records(), header, &vault).await?)
+        Ok(self.write_record(header, &vault).await?)
     }
 }
 

@@ -124,7 +124,7 @@ pub trait VaultLookup: Send + Sync {
 
     /// Sends a `pairing_claim` frame with that payload to the vault, on whichever node it is connected. Must not block.
     /// May fail, because the claim is sent again when the vault registers.
-    fn notify(&self, vault: &VaultId, payload: Bytes);
+    fn notify(&self, vault: &VaultId, payload: &str);
 
     /// Whether a key owns the vault's name in this cluster.
     async fn is_owned(&self, vault: &VaultId) -> bool;
@@ -219,8 +219,8 @@ impl Pairing {
     }
 }
 
-/// Whether `id` is a valid record id.
-fn is_id(id: &str) -> bool {
+/// Whether `id` is a valid id of a record, a vault or an agent.
+pub(super) fn is_id(id: &str) -> bool {
     !id.is_empty() && id.len() <= MAX_ID_BYTES
 }
 
@@ -253,8 +253,8 @@ mod fixture {
             self.connected.lock().contains(vault)
         }
 
-        fn notify(&self, vault: &VaultId, payload: Bytes) {
-            self.notified.lock().push((vault.to_string(), serde_json::from_slice(&payload).unwrap()));
+        fn notify(&self, vault: &VaultId, payload: &str) {
+            self.notified.lock().push((vault.to_string(), serde_json::from_str(payload).unwrap()));
         }
 
         async fn is_owned(&self, vault: &VaultId) -> bool {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use serde_json::value::RawValue;
 
-use super::records::{self, RecordHeader};
+use super::records::RecordHeader;
 use super::{Pairing, PairingError, PairingResponse, UNDECIDED_TTL, is_id};
 use waystation_cluster::replicated_records::SharedKind;
 use waystation_crypto::ed25519::PublicKey;
@@ -147,19 +147,17 @@ impl Pairing {
 
     /// GET `/v1/mobile/pairings/{invite_id}/status`. An unknown id is reported as pending.
     pub async fn phone_pairing_status(&self, invite_id: &str, now: Millis) -> PairingResponse {
-        match self.phone_pairing(invite_id, now).await {
+        let pairing = match self.phone_pairing(invite_id, now).await {
             Ok(Some((pairing, _))) => {
                 self.inner.phones.update(invite_id, pairing.status, now);
-                let approved = pairing.approved.as_ref();
-                let error = pairing.denied_reason.as_deref();
-                PairingResponse::ok(&StatusResponse { status: pairing.status, invite_id, approved, error })
+                pairing
             }
-            Ok(None) => {
-                let status = ClaimStatus::Pending;
-                PairingResponse::ok(&StatusResponse { status, invite_id, approved: None, error: None })
-            }
-            Err(error) => error.into(),
-        }
+            Ok(None) => PhonePairing::new(now),
+            Err(error) => return error.into(),
+        };
+        let approved = pairing.approved.as_ref();
+        let error = pairing.denied_reason.as_deref();
+        PairingResponse::ok(&StatusResponse { status: pairing.status, invite_id, approved, error })
     }
 
     async fn try_register_phone_pairing(&self, body: &[u8], now: Millis) -> Result<PairingResponse, PairingResponse> {
@@ -242,7 +240,7 @@ impl Pairing {
     }
 
     async fn phone_pairing(&self, invite_id: &str, now: Millis) -> Result<Option<Versioned>, PairingError> {
-        let found = records::read::<PhonePairing>(self.records(), SharedKind::PhonePairing, invite_id, now).await?;
+        let found = self.read_record::<PhonePairing>(SharedKind::PhonePairing, invite_id, now).await?;
         Ok(found.map(|mut found| {
             found.value.expire(now);
             (found.value, found.version)
@@ -263,7 +261,7 @@ impl Pairing {
             replaces: version,
             expires: pairing.expires_at(),
         };
-        records::write(self.records(), header, pairing).await?;
+        self.write_record(header, pairing).await?;
         self.inner.phones.update(invite_id, pairing.status, now);
         Ok(())
     }

@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{PairingError, is_id};
+use super::{Pairing, PairingError, is_id};
 use waystation_cluster::Cluster;
 use waystation_cluster::proto::SharedRecord;
 use waystation_cluster::replicated_records::SharedKind;
@@ -66,48 +66,51 @@ pub(super) struct RecordHeader<'a> {
     pub(super) expires: Millis,
 }
 
-/// Reads the record of that kind and id, unless it has expired. An invalid id has no record.
-pub(super) async fn read<T: DeserializeOwned>(
-    records: &dyn PairingRecords,
-    kind: SharedKind,
-    id: &str,
-    now: Millis,
-) -> Result<Option<StoredRecord<T>>, PairingError> {
-    if !is_id(id) {
-        return Ok(None);
+impl Pairing {
+    /// Reads the record of that kind and id, unless it has expired. An invalid id has no record.
+    pub(super) async fn read_record<T: DeserializeOwned>(
+        &self,
+        kind: SharedKind,
+        id: &str,
+        now: Millis,
+    ) -> Result<Option<StoredRecord<T>>, PairingError> {
+        if !is_id(id) {
+            return Ok(None);
+        }
+        match self.records().fetch(kind, id).await? {
+            Some(record) if now.0 < record.expires_ms => decode(record).map(Some),
+            _ => Ok(None),
+        }
     }
-    match records.fetch(kind, id).await? {
-        Some(record) if now.0 < record.expires_ms => decode(record).map(Some),
-        _ => Ok(None),
+
+    /// Reads the records of that kind and tag that have not expired, with their ids.
+    pub(super) async fn tagged_records<T: DeserializeOwned>(
+        &self,
+        kind: SharedKind,
+        tag: &str,
+        now: Millis,
+    ) -> Result<Vec<(String, T)>, PairingError> {
+        let records = self.records().fetch_tagged(kind, tag).await?;
+        let live = records.into_iter().filter(|record| now.0 < record.expires_ms);
+        live.map(|mut record| Ok((std::mem::take(&mut record.id), decode(record)?.value))).collect()
     }
-}
 
-/// Reads the records of that kind and tag that have not expired, with their ids.
-pub(super) async fn tagged<T: DeserializeOwned>(
-    records: &dyn PairingRecords,
-    kind: SharedKind,
-    tag: &str,
-    now: Millis,
-) -> Result<Vec<(String, T)>, PairingError> {
-    let live = records.fetch_tagged(kind, tag).await?.into_iter().filter(|record| now.0 < record.expires_ms);
-    live.map(|mut record| Ok((std::mem::take(&mut record.id), decode(record)?.value))).collect()
-}
-
-/// Stores `value` as a record.
-pub(super) async fn write<T: Serialize + Sync>(
-    records: &dyn PairingRecords,
-    header: RecordHeader<'_>,
-    value: &T,
-) -> Result<(), PairingError> {
-    let record = SharedRecord {
-        kind: header.kind.into(),
-        id: header.id.to_owned(),
-        tag: header.tag.to_owned(),
-        value: serde_json::to_vec(value)?.into(),
-        version: records.next_version(header.replaces),
-        expires_ms: header.expires.0,
-    };
-    Ok(records.store(record).await?)
+    /// Stores `value` as a record.
+    pub(super) async fn write_record<T: Serialize + Sync>(
+        &self,
+        header: RecordHeader<'_>,
+        value: &T,
+    ) -> Result<(), PairingError> {
+        let record = SharedRecord {
+            kind: header.kind.into(),
+            id: header.id.to_owned(),
+            tag: header.tag.to_owned(),
+            value: serde_json::to_vec(value)?.into(),
+            version: self.records().next_version(header.replaces),
+            expires_ms: header.expires.0,
+        };
+        Ok(self.records().store(record).await?)
+    }
 }
 
 fn decode<T: DeserializeOwned>(record: SharedRecord) -> Result<StoredRecord<T>, PairingError> {

@@ -57,26 +57,13 @@ struct PendingPair {
     is_retry: bool,
 }
 
-/// A request of an agent to pair.
-#[derive(Debug)]
-pub struct NewPair<'a> {
-    /// The id of the new session: random bits.
-    pub session: SessionId,
-    pub vault: &'a str,
-    /// The token by which the vault decides.
-    pub token: &'a str,
-    pub outbox: &'a Outbox,
-}
-
 impl AgentEndpoints {
-    /// An agent asks to pair: looks up the vault's node.
-    pub fn begin(&mut self, pair: &NewPair<'_>, context: &mut Context<'_>) {
-        let session = pair.session;
-        let vault = VaultId::from(pair.vault);
-        let pending =
-            PendingPair { token: pair.token.to_owned(), until: context.now.plus(PAIR_TIMEOUT), is_retry: false };
+    /// An agent asks to pair: looks up the vault's node. `session` is random, and the vault decides by `token`.
+    pub fn begin(&mut self, session: SessionId, vault: &str, token: &str, outbox: &Outbox, context: &mut Context<'_>) {
+        let vault = VaultId::from(vault);
+        let pending = PendingPair { token: token.to_owned(), until: context.now.plus(PAIR_TIMEOUT), is_retry: false };
         let endpoint = Endpoint {
-            outbox: pair.outbox.clone(),
+            outbox: outbox.clone(),
             vault: vault.clone(),
             stage: Stage::Looking(pending),
             sequence: SequenceNumbers::default(),
@@ -164,7 +151,7 @@ impl AgentEndpoints {
 
     /// Whether the vault has yet to answer this pair.
     pub fn is_pending(&self, id: SessionId) -> bool {
-        self.endpoints.get(&id).is_some_and(|endpoint| matches!(endpoint.stage, Stage::Looking(_) | Stage::Asked(..)))
+        self.endpoints.get(&id).is_some_and(|endpoint| !endpoint.is_open())
     }
 
     /// Returns how long the vault has sent nothing in this session; `None` if the session is not open.

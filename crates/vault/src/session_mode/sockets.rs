@@ -18,7 +18,6 @@ use waystation_wire::dcp::fields;
 use waystation_wire::dcp::frame::Frame;
 use waystation_wire::dcp::session::{self, Pair, SessionId};
 
-use super::agents::NewPair;
 use super::refusal::{NoSession, Refusal, rate_limited};
 use super::service::SessionMode;
 use super::table::{reason, send};
@@ -65,8 +64,7 @@ impl AgentSession {
             return mode.refuse(outbox, &refusal, &pair.vault_id);
         }
         let session = SessionId(rand::random());
-        let pair = NewPair { session, vault: &pair.vault_id, token: &pair.token, outbox };
-        mode.with(|table, context| table.agents.begin(&pair, context));
+        mode.with(|table, context| table.agents.begin(session, &pair.vault_id, &pair.token, outbox, context));
         self.id = Some(session);
     }
 

@@ -9,7 +9,7 @@ use std::task::{Context as TaskContext, Poll};
 
 use serde_json::{Value, json};
 
-use super::agents::{NewPair, PAIR_TIMEOUT};
+use super::agents::PAIR_TIMEOUT;
 use super::messages::{Outcome, SessionMessage, Side};
 use super::refusal::Refusal;
 use super::table::{Context, Effect, Table};
@@ -96,8 +96,7 @@ impl Network {
 
     fn pair(&mut self, node: usize, session: SessionId, vault: &str) -> Outbox {
         let outbox = Outbox::new(1 << 20);
-        let pair = NewPair { session, vault, token: "token", outbox: &outbox };
-        self.on(node, |table, context| table.agents.begin(&pair, context));
+        self.on(node, |table, context| table.agents.begin(session, vault, "token", &outbox, context));
         outbox
     }
 

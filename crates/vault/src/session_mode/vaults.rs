@@ -172,11 +172,7 @@ impl VaultEndpoints {
 
     /// The vault accepts a pair. Fails if this socket has no pending pair of that id.
     pub fn accept(&mut self, socket: u64, session: SessionId, context: &mut Context<'_>) -> Result<(), NoSession> {
-        let endpoint = self
-            .endpoints
-            .get_mut(&session)
-            .filter(|endpoint| endpoint.socket == socket && !endpoint.open)
-            .ok_or(NoSession)?;
+        let endpoint = self.endpoint_at(socket, session).filter(|endpoint| !endpoint.open).ok_or(NoSession)?;
         endpoint.open = true;
         context.send(&endpoint.agent, SessionMessage::Verdict { session, outcome: Outcome::Accepted });
         if let Some(entry) = self.sockets.get_mut(&socket) {
@@ -193,7 +189,7 @@ impl VaultEndpoints {
         reason: Option<String>,
         context: &mut Context<'_>,
     ) -> Result<(), NoSession> {
-        self.endpoints.get(&session).filter(|endpoint| endpoint.socket == socket && !endpoint.open).ok_or(NoSession)?;
+        self.endpoint_at(socket, session).filter(|endpoint| !endpoint.open).ok_or(NoSession)?;
         if let Some(endpoint) = self.remove(session) {
             context.send(&endpoint.agent, SessionMessage::Verdict { session, outcome: Outcome::Refused(reason) });
         }
@@ -208,11 +204,7 @@ impl VaultEndpoints {
         frame: Utf8Bytes,
         context: &mut Context<'_>,
     ) -> Result<(), NoSession> {
-        let endpoint = self
-            .endpoints
-            .get_mut(&session)
-            .filter(|endpoint| endpoint.socket == socket && endpoint.open)
-            .ok_or(NoSession)?;
+        let endpoint = self.endpoint_at(socket, session).filter(|endpoint| endpoint.open).ok_or(NoSession)?;
         let seq = endpoint.sequence.send();
         context.send(&endpoint.agent, SessionMessage::Data { session, to: Side::Agent, seq, frame });
         context.metrics.vault.session_messages.inc();
@@ -221,7 +213,7 @@ impl VaultEndpoints {
 
     /// The vault closes a session. Fails if this socket has no session of that id.
     pub fn close(&mut self, socket: u64, session: SessionId, context: &mut Context<'_>) -> Result<(), NoSession> {
-        self.endpoints.get(&session).filter(|endpoint| endpoint.socket == socket).ok_or(NoSession)?;
+        self.endpoint_at(socket, session).ok_or(NoSession)?;
         if let Some(endpoint) = self.remove(session) {
             context.close(&endpoint.agent, session, Side::Agent, reason::BY_VAULT);
         }
@@ -289,6 +281,11 @@ impl VaultEndpoints {
         for id in lost {
             self.end_session(id, reason::NODE_LOST);
         }
+    }
+
+    /// The endpoint of a session, if it belongs to that socket.
+    fn endpoint_at(&mut self, socket: u64, session: SessionId) -> Option<&mut Endpoint> {
+        self.endpoints.get_mut(&session).filter(|endpoint| endpoint.socket == socket)
     }
 
     /// The newest registered socket that is not closing.

@@ -17,7 +17,6 @@ use waystation_domain::ids::RequestId;
 use waystation_domain::principal::Liveness;
 use waystation_wire::dcp::envelope::RecordId;
 
-use super::outcomes::send_to_others;
 use super::requests::{add_waiting_node, new_record};
 use super::{Context, Effect, RETRY_INTERVAL, Rank, Route, VaultState};
 
@@ -96,7 +95,7 @@ impl VaultState {
             self.route_requests(context);
         } else if self.lost_until.is_some_and(|until| until > context.monotonic) {
             self.set_timer(RETRY_INTERVAL, context);
-        } else if self.records.get(request, id).is_some_and(|r| r.is_open() && r.location == Location::Unknown) {
+        } else if self.records.get(request, id).is_some_and(Record::is_unrouted) {
             self.give_up(request, id, &Refusal::NotConnected(self.vault.clone()), context);
         }
     }
@@ -151,12 +150,5 @@ impl VaultState {
         }
         self.insert(new_record(ReceivedRecord { accepted: false, ..received }, context), context);
         self.route_request(&request, id, context);
-    }
-
-    /// Refuses a calling cluster's request that would have to leave this cluster again. The caller must look elsewhere.
-    pub(super) fn return_to_caller(&mut self, request: &RequestId, id: RecordId, context: &mut Context<'_>) {
-        if let Some(record) = self.remove(request, id, context) {
-            send_to_others(&record, context, |_| frames::not_here(&self.vault, request, id));
-        }
     }
 }

@@ -77,7 +77,7 @@ impl VaultState {
         if is_foreign && let Some(mut record) = self.remove(request, id, context) {
             if accepted {
                 record.replicas.retain(|replica| replica != node);
-                if matches!(&record.origin, Origin::Remote(origin) if origin == node) {
+                if record.has_origin(node) {
                     record.origin = Origin::Local(Waiter::Nobody);
                 }
             }

@@ -328,9 +328,7 @@ pub(super) fn send_to_others(record: &Record, context: &mut Context<'_>, body: i
 /// Sends an answer to the origin and the replicas, and to previous nodes, which may still have the request open.
 fn send_to_all(record: &Record, context: &mut Context<'_>, body: impl Fn() -> Body) {
     send_to_others(record, context, |_| body());
-    let is_told = |node: &Remote| {
-        record.replicas.contains(node) || matches!(&record.origin, Origin::Remote(origin) if origin == node)
-    };
+    let is_told = |node: &Remote| record.replicas.contains(node) || record.has_origin(node);
     for node in record.previous_nodes.iter().filter(|node| !is_told(node)) {
         context.effects.push(Effect::SendFrame(node.clone(), body()));
     }

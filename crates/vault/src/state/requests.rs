@@ -13,7 +13,7 @@ use waystation_domain::ids::RequestId;
 use waystation_domain::principal::Liveness;
 use waystation_wire::dcp::envelope::RecordId;
 
-use super::outcomes::accept;
+use super::outcomes::{accept, send_to_others};
 use super::{Context, Effect, Route, VaultState};
 
 /// How often a vault's socket is checked for room while a backlog waits for it.
@@ -122,7 +122,7 @@ impl VaultState {
 
     /// Routes every request in [`Location::Unknown`].
     pub(super) fn route_requests(&mut self, context: &mut Context<'_>) {
-        for (request, id) in self.open_requests(|record| record.location == Location::Unknown) {
+        for (request, id) in self.open_requests(Record::is_unrouted) {
             self.route_request(&request, id, context);
         }
     }
@@ -144,17 +144,23 @@ impl VaultState {
     }
 
     pub(super) fn send_to(&mut self, request: &RequestId, id: RecordId, node: Remote, context: &mut Context<'_>) {
-        if matches!(node, Remote::Cluster(_))
-            && self.records.get(request, id).is_some_and(|record| record.from_federation)
-        {
-            return self.return_to_caller(request, id, context);
-        }
         let Some(record) = self.records.get_mut(request, id) else { return };
+        if matches!(node, Remote::Cluster(_)) && record.from_federation {
+            // A calling cluster's request must not leave this cluster again.
+            return self.return_to_origin(request, id, context);
+        }
         record.set_location(Location::Remote(node.clone()));
         if let Remote::Cluster(cluster) = &node {
             record.add_cluster(cluster);
         }
         context.effects.push(Effect::SendFrame(node, frames::deliver(&self.vault, record)));
+    }
+
+    /// Removes a request, and tells its origin and its replicas to look for the vault elsewhere.
+    pub(super) fn return_to_origin(&mut self, request: &RequestId, id: RecordId, context: &mut Context<'_>) {
+        if let Some(record) = self.remove(request, id, context) {
+            send_to_others(&record, context, |_| frames::not_here(&self.vault, request, id));
+        }
     }
 
     /// Whether requests are delivered here: this node is the vault's home, and no session of higher rank is known
@@ -273,7 +279,7 @@ fn repeat(known: &mut Record, mut waiter: Waiter, context: &Context<'_>) {
         return;
     }
     if let Waiter::Http(http) = waiter {
-        return drop(http.send(Outcome::Duplicate));
+        return drop(http.send(Outcome::Refused(Refusal::Duplicate(known.request.clone()))));
     }
     if known.accepted {
         waiter.accept(&known.request, None, context.now);

@@ -103,8 +103,7 @@ impl VaultState {
             return self.set_timer(RETRY_INTERVAL, context);
         }
         // If a lookup is under way, its result decides.
-        let is_lost = |r: &Record| r.is_open() && r.location == Location::Unknown;
-        if !self.route.is_pending() && self.records.get(request, id).is_some_and(is_lost) {
+        if !self.route.is_pending() && self.records.get(request, id).is_some_and(Record::is_unrouted) {
             self.ask_federation_for(request, id, context);
         }
     }
@@ -138,7 +137,7 @@ impl VaultState {
     pub fn handle_node_lost(&mut self, run: &Remote, context: &mut Context<'_>) {
         for record in self.records.iter_mut() {
             record.replicas.retain(|replica| replica != run);
-            if matches!(&record.origin, Origin::Remote(node) if node == run) {
+            if record.has_origin(run) {
                 let successor = if record.is_open() { record.replicas.pop() } else { None };
                 record.origin = successor.map_or(Origin::Local(Waiter::Nobody), Origin::Remote);
             }
@@ -164,10 +163,7 @@ impl VaultState {
             self.send_to(&request, id, run.clone(), context);
         }
         // `run` may have missed that this node has accepted its requests.
-        let is_accepted = |r: &Record| {
-            let is_its = matches!(&r.origin, Origin::Remote(origin) if origin == run);
-            is_its && r.accepted && matches!(r.location, Location::Local(_))
-        };
+        let is_accepted = |r: &Record| r.has_origin(run) && r.accepted && matches!(r.location, Location::Local(_));
         for (request, id) in self.open_requests(is_accepted) {
             let body = frames::accepted(&self.vault, &request, id, None);
             context.effects.push(Effect::SendFrame(run.clone(), body));
@@ -272,7 +268,7 @@ impl VaultState {
     }
 
     pub(super) fn has_unrouted(&self) -> bool {
-        self.open > 0 && self.records.iter().any(|r| r.is_open() && r.location == Location::Unknown)
+        self.open > 0 && self.records.iter().any(Record::is_unrouted)
     }
 
     pub(super) fn locate(&mut self, anew: bool, context: &mut Context<'_>) {
@@ -342,10 +338,8 @@ impl VaultState {
     /// The vault's node has died: accepts the requests, and keeps them until the vault reconnects.
     fn wait_for_vault(&mut self, wait: Duration, context: &mut Context<'_>) {
         self.lost_until = Some(context.monotonic.plus(wait));
-        for record in self.records.iter_mut() {
-            if record.is_open() && record.location == Location::Unknown {
-                accept(&self.vault, record, None, context);
-            }
+        for record in self.records.iter_mut().filter(|record| record.is_unrouted()) {
+            accept(&self.vault, record, None, context);
         }
         self.check_federation(context);
         self.set_timer(wait.min(RETRY_INTERVAL), context);
@@ -354,7 +348,7 @@ impl VaultState {
     /// The vault has no session in this cluster. Asks all nodes for kept answers to its requests.
     fn find_answers(&mut self, context: &mut Context<'_>) {
         self.lost_until = None;
-        for (request, id) in self.open_requests(|record| record.location == Location::Unknown) {
+        for (request, id) in self.open_requests(Record::is_unrouted) {
             if context.topology.is_alone() {
                 self.ask_federation_for(&request, id, context);
             } else {
@@ -366,9 +360,7 @@ impl VaultState {
     /// A node did not answer the lookup: schedules another one, and refuses requests that have waited too long.
     fn retry_lookup(&mut self, context: &mut Context<'_>) {
         let now = context.monotonic;
-        for (request, id) in
-            self.open_requests(|record| record.location == Location::Unknown && is_lookup_over(record, now))
-        {
+        for (request, id) in self.open_requests(|record| record.is_unrouted() && is_lookup_over(record, now)) {
             self.give_up(&request, id, &Refusal::Unavailable, context);
         }
         if self.has_unrouted() {

@@ -6,7 +6,6 @@ use std::time::Duration;
 use smallvec::SmallVec;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
-use crate::frames;
 use crate::record::{Location, Origin, Record};
 use crate::refusal::Refusal;
 use waystation_domain::clock::Millis;
@@ -16,7 +15,6 @@ use waystation_domain::principal::Liveness;
 use waystation_runtime::outbox::Outbox;
 
 use super::handover::MAX_HANDOVER_WAIT;
-use super::outcomes::send_to_others;
 use super::requests::mark_delivered;
 use super::{Context, Effect, Route, Session, VaultState};
 
@@ -204,11 +202,7 @@ impl VaultState {
                 Some(record) if matches!(record.origin, Origin::Local(_)) || record.is_from_caller() => {
                     record.location = Location::Unknown;
                 }
-                _ => {
-                    if let Some(record) = self.remove(&request, id, context) {
-                        send_to_others(&record, context, |_| frames::not_here(&self.vault, &request, id));
-                    }
-                }
+                _ => self.return_to_origin(&request, id, context),
             }
         }
     }

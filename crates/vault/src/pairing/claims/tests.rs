@@ -27,7 +27,7 @@ async fn register_invite(fixture: &Fixture, vault: &str) {
 
 async fn pending(pairing: &Pairing, vault: &str, now: Millis) -> Vec<Value> {
     let payloads = pairing.pending_claims(&vault.into(), now).await.unwrap();
-    payloads.iter().map(|payload| serde_json::from_slice(payload).unwrap()).collect()
+    payloads.iter().map(|payload| serde_json::from_str(payload).unwrap()).collect()
 }
 
 fn decision(claim_id: &str, action: &str, vault: &str) -> PairingResult {

@@ -92,7 +92,7 @@ fn over_http_a_pending_request_is_a_duplicate_and_an_answered_one_is_answered() 
         outcome.try_recv().unwrap()
     };
     assert!(matches!(post(&mut node), Outcome::Accepted { remaining: Some(_) }));
-    assert!(matches!(post(&mut node), Outcome::Duplicate));
+    assert!(matches!(post(&mut node), Outcome::Refused(Refusal::Duplicate(_))));
     node.answer("r1", "done");
     assert!(matches!(post(&mut node), Outcome::Answered(text) if text == "done"));
 }
