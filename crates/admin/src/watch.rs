@@ -1,8 +1,8 @@
 //! Streams a list and then its changes.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
-use futures::{Stream, stream};
+use futures::{Stream, StreamExt, stream};
 use tokio::sync::watch;
 use tonic::Status;
 
@@ -25,47 +25,26 @@ pub(super) type Entries<T> = BTreeMap<String, T>;
 /// Streams the entries that `read` returns, then the differences whenever `changed` changes. If the reader is slow,
 /// changes that happen meanwhile are combined into one.
 pub(super) fn watch<C, T, E>(
-    changed: watch::Receiver<C>,
-    read: impl FnMut(&mut watch::Receiver<C>) -> Entries<T> + Send + 'static,
-    event: impl Fn(Change, T) -> E + Copy + Send + 'static,
+    mut changed: watch::Receiver<C>,
+    mut read: impl FnMut(&mut watch::Receiver<C>) -> Entries<T> + Send + 'static,
+    event: impl Fn(Change, T) -> E + Send + 'static,
 ) -> impl Stream<Item = Result<E, Status>> + Send + 'static
 where
     C: Send + Sync + 'static,
     T: Clone + PartialEq + Send + 'static,
     E: Send + 'static,
 {
-    let mut watch = Watch { changed, read, known: BTreeMap::new(), pending: VecDeque::new() };
-    watch.known = (watch.read)(&mut watch.changed);
-    watch.pending = watch.known.values().map(|entry| (Change::Present, entry.clone())).collect();
-    stream::unfold(watch, move |mut watch| async move {
-        let (change, entry) = watch.next().await?;
-        Some((Ok(event(change, entry)), watch))
-    })
+    let first = read(&mut changed);
+    let present: Vec<_> = first.values().map(|entry| (Change::Present, entry.clone())).collect();
+    let later = stream::unfold((changed, read, first), |(mut changed, mut read, known)| async move {
+        changed.changed().await.ok()?;
+        let now = read(&mut changed);
+        Some((stream::iter(differences(&known, &now)), (changed, read, now)))
+    });
+    stream::iter(present).chain(later.flatten()).map(move |(change, entry)| Ok(event(change, entry)))
 }
 
-struct Watch<C, T, R> {
-    changed: watch::Receiver<C>,
-    read: R,
-    known: Entries<T>,
-    /// Differences between two results of `read`, so at most as many as both have entries.
-    pending: VecDeque<(Change, T)>,
-}
-
-impl<C, T: Clone + PartialEq, R: FnMut(&mut watch::Receiver<C>) -> Entries<T>> Watch<C, T, R> {
-    async fn next(&mut self) -> Option<(Change, T)> {
-        loop {
-            if let Some(next) = self.pending.pop_front() {
-                return Some(next);
-            }
-            self.changed.changed().await.ok()?;
-            let now = (self.read)(&mut self.changed);
-            self.pending = differences(&self.known, &now);
-            self.known = now;
-        }
-    }
-}
-
-fn differences<T: Clone + PartialEq>(before: &Entries<T>, now: &Entries<T>) -> VecDeque<(Change, T)> {
+fn differences<T: Clone + PartialEq>(before: &Entries<T>, now: &Entries<T>) -> Vec<(Change, T)> {
     let removed = before.iter().filter(|(name, _)| !now.contains_key(*name));
     let removed = removed.map(|(_, entry)| (Change::Removed, entry.clone()));
     let others = now.iter().filter_map(|(name, entry)| match before.get(name) {
