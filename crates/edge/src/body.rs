@@ -47,7 +47,7 @@ pub async fn json(request: Request, settings: &EdgeSettings, account: &Account) 
 /// # Errors
 /// When the body is too long, too slow, incomplete, empty, or of another content type.
 async fn read(request: Request, settings: &EdgeSettings, account: &Account) -> Result<Bytes, BodyError> {
-    check(request.headers(), settings.max_body_size)?;
+    check(request.headers(), settings.max_message_size)?;
     let has_type = request.headers().contains_key(CONTENT_TYPE);
     let bytes = bytes(request, settings, account).await?;
     match (bytes.is_empty(), has_type) {
@@ -62,9 +62,9 @@ async fn read(request: Request, settings: &EdgeSettings, account: &Account) -> R
 /// # Errors
 /// When the body is too long, too slow or incomplete.
 pub async fn bytes(request: Request, settings: &EdgeSettings, account: &Account) -> Result<Bytes, BodyError> {
-    check_length(request.headers(), settings.max_body_size)?;
+    check_length(request.headers(), settings.max_message_size)?;
     let length = announced_length(request.headers()).unwrap_or(0) as usize;
-    let mut body = Limited::new(request.into_body(), settings.max_body_size);
+    let mut body = Limited::new(request.into_body(), settings.max_message_size);
     let mut permit = account.acquire(Direction::Incoming, length).await;
     let mut read = Vec::with_capacity(length);
     let begin = || (Pace::new(settings.handshake_timeout), Stall::new(Instant::now()));
@@ -79,7 +79,7 @@ pub async fn bytes(request: Request, settings: &EdgeSettings, account: &Account)
         let data = frame.map_err(|error| classify(&*error))?.into_data().unwrap_or_default();
         if read.len() + data.len() > permit.bytes().max(SMALL_BYTES) {
             // A body in chunks has no length, so it needs room for the longest.
-            permit = account.acquire(Direction::Incoming, settings.max_body_size).await;
+            permit = account.acquire(Direction::Incoming, settings.max_message_size).await;
             (pace, stall) = begin();
         }
         pace.moved(data.len());
@@ -208,7 +208,7 @@ mod tests {
     }
 
     fn settings() -> EdgeSettings {
-        EdgeSettings { max_body_size: 16, ..EdgeSettings::default() }
+        EdgeSettings { max_message_size: 16, ..EdgeSettings::default() }
     }
 
     fn post(content_type: Option<&str>, body: impl Into<Body>) -> Request {

@@ -18,10 +18,12 @@ pub fn json(status: StatusCode, value: &impl Serialize) -> Response {
     let Ok(body) = serde_json::to_vec(value) else {
         return StatusCode::INTERNAL_SERVER_ERROR.into_response();
     };
-    let mut response = Response::new(Body::from(body));
-    *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json; charset=utf-8"));
-    response
+    json_text(status, body)
+}
+
+/// Returns a response whose body is JSON already.
+pub(super) fn json_text(status: StatusCode, body: impl Into<Body>) -> Response {
+    (status, [(CONTENT_TYPE, HeaderValue::from_static("application/json; charset=utf-8"))], body.into()).into_response()
 }
 
 /// Why a request's body was rejected.
@@ -73,9 +75,7 @@ pub fn rate_limited(limited: RateLimited) -> Response {
         "code": "FST_ERR_RATE_LIMITED",
         "message": message,
     });
-    let mut response = json(StatusCode::TOO_MANY_REQUESTS, &body);
-    response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(seconds));
-    response
+    ([(RETRY_AFTER, HeaderValue::from(seconds))], json(StatusCode::TOO_MANY_REQUESTS, &body)).into_response()
 }
 
 /// Returns 404 for a path without a route, or without one for this method. `uri` includes the query.

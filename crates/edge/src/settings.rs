@@ -10,10 +10,9 @@ use waystation_security::proxy_protocol::Policy;
 /// All limits of a connection. The defaults suit the shipped clients.
 #[derive(Debug, Clone)]
 pub struct EdgeSettings {
-    /// Longest WebSocket message, in bytes: exactly as many pass, one more closes the connection with 1009.
+    /// Longest WebSocket message or HTTP body, in bytes: exactly as many pass. One more closes a WebSocket with 1009,
+    /// and a request gets 413.
     pub max_message_size: usize,
-    /// Longest HTTP body, in bytes: exactly as many pass, one more gets 413.
-    pub max_body_size: usize,
     /// Most bytes that wait for a slow reader before its connection is cut.
     pub send_queue_bytes: usize,
     /// Messages and pings that one WebSocket may send in a minute; one more closes it with 1008.
@@ -57,7 +56,6 @@ impl Default for EdgeSettings {
     fn default() -> Self {
         Self {
             max_message_size: 1 << 20,
-            max_body_size: 1 << 20,
             send_queue_bytes: 4 << 20,
             messages_per_minute: NonZeroU32::new(6_000),
             handshake_timeout: Duration::from_secs(10),
@@ -84,7 +82,6 @@ impl From<&Limits> for EdgeSettings {
     fn from(limits: &Limits) -> Self {
         Self {
             max_message_size: limits.max_message_size,
-            max_body_size: limits.max_message_size,
             send_queue_bytes: limits.send_queue_bytes,
             messages_per_minute: Some(limits.connection_rate),
             handshake_timeout: limits.handshake_timeout,

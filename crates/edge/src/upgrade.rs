@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use axum::body::Body;
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
@@ -61,18 +60,12 @@ pub enum HandshakeError {
 
 impl IntoResponse for HandshakeError {
     fn into_response(self) -> Response {
-        let (status, header) = match self {
-            Self::NotWebSocket => {
-                (StatusCode::UPGRADE_REQUIRED, Some((UPGRADE, HeaderValue::from_static("websocket"))))
-            }
-            Self::Version => (StatusCode::UPGRADE_REQUIRED, Some((SEC_WEBSOCKET_VERSION, VERSION_13))),
-            Self::Method | Self::Key => (StatusCode::BAD_REQUEST, None),
+        let header = match self {
+            Self::NotWebSocket => (UPGRADE, HeaderValue::from_static("websocket")),
+            Self::Version => (SEC_WEBSOCKET_VERSION, VERSION_13),
+            Self::Method | Self::Key => return (StatusCode::BAD_REQUEST, self.to_string()).into_response(),
         };
-        let mut response = (status, self.to_string()).into_response();
-        if let Some((name, value)) = header {
-            response.headers_mut().insert(name, value);
-        }
-        response
+        (StatusCode::UPGRADE_REQUIRED, [header], self.to_string()).into_response()
     }
 }
 
@@ -133,13 +126,12 @@ fn switch<F: Future<Output = ()> + Send + 'static>(
 }
 
 fn switching_protocols(accept: HeaderValue) -> Response {
-    let mut response = Response::new(Body::empty());
-    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    let headers = response.headers_mut();
-    headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
-    headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
-    headers.insert(SEC_WEBSOCKET_ACCEPT, accept);
-    response
+    let headers = [
+        (CONNECTION, HeaderValue::from_static("Upgrade")),
+        (UPGRADE, HeaderValue::from_static("websocket")),
+        (SEC_WEBSOCKET_ACCEPT, accept),
+    ];
+    (StatusCode::SWITCHING_PROTOCOLS, headers).into_response()
 }
 
 /// A connection between the 101 response and its first frame.

@@ -70,9 +70,7 @@ async fn metrics(State(services): State<Services>, Query(query): Query<MetricsQu
     let accepts = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
     let pairing = services.vault.pairing().stats(time::now());
     if query.format.as_deref() != Some("prometheus") && prefers_json(accepts) {
-        let mut response = json_response(StatusCode::OK, &json_metrics(&services, &pairing));
-        response.headers_mut().insert(VARY, http::HeaderValue::from_static("accept"));
-        return response;
+        return ([(VARY, "accept")], json_response(StatusCode::OK, &json_metrics(&services, &pairing))).into_response();
     }
     let text = services.edge.metrics.prometheus() + &dcp_text(&services, &pairing);
     ([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8"), (VARY, "accept")], text).into_response()
@@ -93,24 +91,19 @@ fn prefers_json(accept: &str) -> bool {
 pub async fn stats(State(services): State<Services>) -> Response {
     let pairing = services.vault.pairing().stats(time::now());
     let mut body = messages(&services);
-    merge(
-        &mut body,
-        json!({
-            "connectedVaults": services.edge.metrics.vault.vaults.get(),
-            "rateLimit": rate_limit(&services.vault),
-            "pairingClaims": claims(&pairing.claims),
-            "mobilePairings": mobile_pairings(&pairing.phones),
-            "push": {"registeredPushTokens": pairing.push_tokens},
-            "timestamp": format(time::now()),
-        }),
-    );
+    body["connectedVaults"] = services.edge.metrics.vault.vaults.get().into();
+    body["rateLimit"] = rate_limit(&services.vault);
+    body["pairingClaims"] = claims(&pairing.claims);
+    body["mobilePairings"] = mobile_pairings(&pairing.phones);
+    body["push"] = json!({"registeredPushTokens": pairing.push_tokens});
+    body["timestamp"] = format(time::now()).into();
     json_response(StatusCode::OK, &body)
 }
 
 fn json_metrics(services: &Services, pairing: &PairingStats) -> Value {
     let Metrics { edge, vault, .. } = &*services.edge.metrics;
     let uptime = services.edge.metrics.uptime_secs();
-    let mut body = json!({
+    json!({
         "messages": messages(services),
         "connections": {"connectedVaults": vault.vaults.get()},
         "rateLimit": rate_limit(&services.vault),
@@ -127,19 +120,13 @@ fn json_metrics(services: &Services, pairing: &PairingStats) -> Value {
         },
         "uptime": uptime,
         "timestamp": format(time::now()),
-    });
-    merge(
-        &mut body,
-        json!({
-            "total_connections": edge.accepted.get(),
-            "active_connections": edge.websockets.get(),
-            "total_messages": vault.total_messages(),
-            "errors": vault.error_count.get(),
-            "uptime_seconds": uptime.floor() as u64,
-            "rate_limits_hit": vault.rate_limited_count.get(),
-        }),
-    );
-    body
+        "total_connections": edge.accepted.get(),
+        "active_connections": edge.websockets.get(),
+        "total_messages": vault.total_messages(),
+        "errors": vault.error_count.get(),
+        "uptime_seconds": uptime.floor() as u64,
+        "rate_limits_hit": vault.rate_limited_count.get(),
+    })
 }
 
 fn messages(services: &Services) -> Value {
@@ -168,12 +155,6 @@ fn mobile_pairings(phones: &Counts) -> Value {
         "totalMobilePairings": phones.total, "approvedMobilePairings": phones.approved,
         "deniedMobilePairings": phones.denied,
     })
-}
-
-fn merge(into: &mut Value, from: Value) {
-    if let (Some(into), Value::Object(from)) = (into.as_object_mut(), from) {
-        into.extend(from);
-    }
 }
 
 /// The gauges of the original relay, and the three that the documentation of DCP's relay names.

@@ -8,14 +8,14 @@ use axum::extract::{FromRequest, FromRequestParts, Path, Request, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Router};
-use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
+use http::header::{HeaderName, HeaderValue};
 use http::request::Parts;
 use http::{HeaderMap, StatusCode};
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
 use super::{Services, websocket};
 use crate::client::{ClientInfo, account_of};
-use crate::errors::BodyError;
+use crate::errors::{self, BodyError};
 use crate::hangup::Hangup;
 use crate::refusal::Refused;
 use crate::{Edge, body};
@@ -236,8 +236,5 @@ pub async fn record_pairing(State(edge): State<Edge>, response: Response) -> Res
 }
 
 fn json_text(status: u16, body: impl Into<Body>) -> Response {
-    let mut response = Response::new(body.into());
-    *response.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json; charset=utf-8"));
-    response
+    errors::json_text(StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), body)
 }

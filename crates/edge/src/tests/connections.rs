@@ -127,7 +127,7 @@ async fn unknown_paths_are_404_also_for_handshakes() {
 
 #[tokio::test]
 async fn bodies_are_read_up_to_the_limit() {
-    let server = serve(EdgeSettings { max_body_size: 6, ..quick() }, limits(), &[]).await;
+    let server = serve(EdgeSettings { max_message_size: 6, ..quick() }, limits(), &[]).await;
     assert!(server.raw(&post("/body", "[1, 2]")).await.ends_with("[1, 2]"));
     assert!(server.raw(&post("/body", "[1, 22]")).await.starts_with("HTTP/1.1 413 "));
     assert!(server.raw(&post("/body", "null")).await.starts_with("HTTP/1.1 400 "));
