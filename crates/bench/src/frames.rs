@@ -1,7 +1,5 @@
 //! Writes the DCP frames that the load generator sends, and parses the few fields that it needs of those it receives.
 
-use std::borrow::Cow;
-
 use jiff::Timestamp;
 use serde::Deserialize;
 
@@ -80,19 +78,18 @@ impl<'a> Head<'a> {
 #[must_use]
 pub fn error_of(text: &str) -> (String, String) {
     #[derive(Default, Deserialize)]
-    struct Refusal<'a> {
-        #[serde(borrow, default)]
-        code: Cow<'a, str>,
-        #[serde(borrow, default)]
-        message: Cow<'a, str>,
+    #[serde(default)]
+    struct Refusal {
+        code: String,
+        message: String,
     }
     #[derive(Default, Deserialize)]
-    struct Frame<'a> {
-        #[serde(borrow, default)]
-        payload: Refusal<'a>,
+    struct Frame {
+        #[serde(default)]
+        payload: Refusal,
     }
     let Frame { payload } = serde_json::from_str(text).unwrap_or_default();
-    (payload.code.into_owned(), payload.message.into_owned())
+    (payload.code, payload.message)
 }
 
 #[cfg(test)]

@@ -15,7 +15,8 @@ use super::counters::{Counters, Event};
 use super::error::BenchError;
 use super::frames::Head;
 use super::identity::VaultIdentity;
-use super::process::{require_open_files, usage_of_all};
+use super::load::finish;
+use super::process::{OTHER_FILES, require_open_files, usage_of_all};
 use super::report::{IdleReport, ProcessCost};
 use waystation_client::error::ClientError;
 use waystation_client::socket::ConnectOptions;
@@ -29,9 +30,6 @@ pub const CONNECTIONS_PER_SOURCE: usize = 800;
 
 /// Limit of connections of one run.
 pub const MAX_CONNECTIONS: usize = 1_000_000;
-
-/// Open files that the process needs besides its connections.
-const OTHER_FILES: u64 = 64;
 
 /// The parameters of a run.
 #[derive(Debug, Clone)]
@@ -83,9 +81,7 @@ impl Idle {
         let processes = ProcessCost::since(before, &self.processes)?;
         let lost = counters.count_of(Event::Lost);
         stop.cancel();
-        while let Some(ended) = holders.join_next().await {
-            ended?;
-        }
+        finish(holders).await?;
         Ok(IdleReport {
             asked: self.connections,
             open,

@@ -14,7 +14,7 @@ use super::counters::{Counters, Event};
 use super::error::BenchError;
 use super::identity::VaultIdentity;
 use super::in_flight::InFlight;
-use super::process::require_open_files;
+use super::process::{OTHER_FILES, require_open_files};
 use super::report::{Latency, LoadReport};
 use super::vault::Vault;
 use waystation_client::error::ClientError;
@@ -29,9 +29,6 @@ pub const MAX_IN_FLIGHT: usize = 1024;
 
 /// Limit of vaults of one run.
 pub const MAX_VAULTS: usize = 10_000;
-
-/// Open files that the process needs besides its connections.
-const OTHER_FILES: u64 = 64;
 
 /// The parameters of a run.
 #[derive(Debug, Clone)]

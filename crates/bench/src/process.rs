@@ -5,6 +5,9 @@ use rustix::process::{Resource, getrlimit};
 use super::error::BenchError;
 pub use waystation_platform::usage::Usage;
 
+/// Open files that a benchmark needs besides its connections.
+pub(super) const OTHER_FILES: u64 = 64;
+
 /// Reads the usage of process `pid`.
 ///
 /// # Errors

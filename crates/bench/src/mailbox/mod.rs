@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use super::counters::{Counters, Event};
 use super::error::BenchError;
 use super::load::finish;
-use super::process::require_open_files;
+use super::process::{OTHER_FILES, require_open_files};
 use super::report::Latency;
 use recipient::Recipient;
 use sender::Sender;
@@ -40,9 +40,6 @@ pub const MAX_MAILBOXES: usize = 1_000_000;
 /// Time-out of a blob's answer. A relay never answers a blob that it drops because of a rate limit, and an
 /// overloaded node may answer seven seconds late.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
-
-/// Open files that the process needs besides its connections.
-const OTHER_FILES: u64 = 64;
 
 /// The parameters of a run.
 #[derive(Debug, Clone)]
