@@ -3,7 +3,7 @@
 //! Only the settings file can have changed, because a process keeps its environment and flags. Files with certificates,
 //! tokens and secrets need no signal: [`reload`](super::reload) checks them every two seconds.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
@@ -109,11 +109,8 @@ fn changed(
     old: &BTreeMap<&'static str, RedactedValue>,
     new: &BTreeMap<&'static str, RedactedValue>,
 ) -> Vec<&'static str> {
-    let mut names: Vec<_> = old.keys().chain(new.keys()).copied().filter(|name| *name != LOG_LEVEL).collect();
-    names.sort_unstable();
-    names.dedup();
-    names.retain(|name| old.get(name) != new.get(name));
-    names
+    let names: BTreeSet<_> = old.keys().chain(new.keys()).copied().collect();
+    names.into_iter().filter(|name| *name != LOG_LEVEL && old.get(name) != new.get(name)).collect()
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::load::gauge;
 use super::stores::Stores;
 use waystation_admin::proto::MoveIn as Progress;
 use waystation_cluster::Cluster;
@@ -215,7 +216,7 @@ impl MoveIn {
         progress.error.clear();
         change(&mut progress);
         let Progress { records, blobs, blobs_left, .. } = progress;
-        self.metrics.node.moving_in.set(i64::try_from(blobs_left).unwrap_or(i64::MAX));
+        self.metrics.node.moving_in.set(gauge(blobs_left));
         if self.log.lock().pass("progress", Instant::now()).is_some() {
             tracing::info!(records, blobs, blobs_left, "moving the data directory into PostgreSQL");
         }

@@ -30,8 +30,7 @@ impl Evacuation {
         let entries = match kind {
             Kind::ForwardingEntries => self.mailbox.forwarding_entries(cursor.entry.as_ref()).await?,
             Kind::Tombstones => self.mailbox.tombstones(cursor.entry.as_ref()).await?,
-            Kind::Records(of) => return self.next_records(kind, Some(of), cursor).await,
-            Kind::Unknown => return self.next_records(kind, None, cursor).await,
+            Kind::Records(_) | Kind::Unknown => return self.next_records(kind, cursor).await,
         };
         let Some(last) = entries.last() else { return Ok(None) };
         cursor.entry = Some(last.clone());
@@ -41,12 +40,8 @@ impl Evacuation {
         Ok(Some(entries.into_iter().filter(is_needed).map(Row::Entry).collect()))
     }
 
-    async fn next_records(
-        &self,
-        kind: Kind,
-        of: Option<RecordKind>,
-        cursor: &mut Cursor,
-    ) -> Result<Option<Vec<Row>>, StoreError> {
+    async fn next_records(&self, kind: Kind, cursor: &mut Cursor) -> Result<Option<Vec<Row>>, StoreError> {
+        let of = if let Kind::Records(of) = kind { Some(of) } else { None };
         let prefix = of.map_or("", RecordKind::prefix).as_bytes();
         let page = self.records_of(kind).scan(prefix, cursor.key.as_deref(), PAGE, time::now()).await?;
         let Some((last, _)) = page.last() else { return Ok(None) };

@@ -9,7 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::ledger::{Ledger, Live, LiveRun, Refusal, Statement, StoreReport, Topic};
+use super::ledger::{Ledger, Live, LiveRun, Statement, StoreReport, Topic};
 use super::ledger_file::LedgerFile;
 use super::stamp::Stamped;
 use crate::node::load::{REPORT_INTERVAL, gauge};
@@ -269,10 +269,7 @@ impl LossReport {
             self.ledger.add_database(node.clone(), time::now());
             self.forgotten.remove(node);
         }
-        self.ledger.dismiss(node, &live, time::now()).map_err(|refusal| match refusal {
-            Refusal::Live => DismissError::Live,
-            Refusal::Unknown => DismissError::Unknown,
-        })?;
+        self.ledger.dismiss(node, &live, time::now())?;
         self.publish(&live).await.map_err(|error| DismissError::NotSaved(error.to_string()))?;
         Ok(if live.contains_key(node) { Dismissed::Losses } else { Dismissed::Node })
     }

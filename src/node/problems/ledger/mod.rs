@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use waystation_admin::DismissError;
 use waystation_cluster::membership::{AbsentRun, DEAD_MEMORY};
 use waystation_domain::clock::Millis;
 use waystation_domain::ids::NodeId;
@@ -145,15 +146,6 @@ impl Entry {
     }
 }
 
-/// Why a node cannot be dismissed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Refusal {
-    /// The node is live, and has lost nothing.
-    Live,
-    /// The ledger has no entry for the node.
-    Unknown,
-}
-
 /// One node's copy of the ledger.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ledger {
@@ -257,10 +249,10 @@ impl Ledger {
     }
 
     /// Gives up all data of an absent node, or the losses of a live one.
-    pub fn dismiss(&mut self, node: &NodeId, live: &Live, now: Millis) -> Result<(), Refusal> {
+    pub fn dismiss(&mut self, node: &NodeId, live: &Live, now: Millis) -> Result<(), DismissError> {
         let is_live = live.contains_key(node);
         let of_node = self.entries.iter_mut().filter(|(key, _)| key.node == *node);
-        let mut outcome = Err(if is_live { Refusal::Live } else { Refusal::Unknown });
+        let mut outcome = Err(if is_live { DismissError::Live } else { DismissError::Unknown });
         for (_, entry) in of_node.filter(|(_, entry)| !is_live || entry.state == State::Loss) {
             entry.advance(State::Dismissed, now);
             outcome = Ok(());

@@ -71,7 +71,7 @@ impl Observer {
         self.ledger.judge(&self.live, NOW);
     }
 
-    fn dismiss(&mut self) -> Result<(), Refusal> {
+    fn dismiss(&mut self) -> Result<(), DismissError> {
         self.ledger.dismiss(&node(), &self.live, NOW)
     }
 
@@ -217,8 +217,8 @@ fn a_dismissal_reaches_a_node_that_was_down_and_allows_an_empty_return() {
 
 #[test]
 fn only_the_losses_of_a_live_node_can_be_dismissed() {
-    assert_eq!(Observer::of(&[]).dismiss(), Err(Refusal::Unknown));
-    assert_eq!(Observer::of(&[empty(FIRST)]).dismiss(), Err(Refusal::Live));
+    assert_eq!(Observer::of(&[]).dismiss(), Err(DismissError::Unknown));
+    assert_eq!(Observer::of(&[empty(FIRST)]).dismiss(), Err(DismissError::Live));
     let mut observer = Observer::of(&[empty(FIRST), empty(20)]);
     observer.ledger.add_damage(node(), NOW);
     assert_eq!(observer.ledger.losses().len(), 2);
