@@ -1,5 +1,4 @@
-//! Bundles the dependencies that presence, key bindings, replicated records and copies have in common, so that their
-//! constructors take one argument for all of them.
+//! The dependencies that presence, key bindings, replicated records and copies have in common.
 
 use std::sync::Arc;
 
@@ -13,8 +12,7 @@ use super::view::View;
 use waystation_observe::metrics::Metrics;
 use waystation_platform::time;
 
-/// The shared parts of a cluster. Each constructor keeps only the fields that it needs.
-#[derive(Clone)]
+/// The shared parts of a cluster.
 pub(super) struct Context {
     pub view: watch::Receiver<Arc<View>>,
     pub links: Links,
@@ -26,9 +24,14 @@ pub(super) struct Context {
 
 impl Context {
     /// Builds the pause detector and an empty index. The caller runs their tasks.
-    pub fn new(view: watch::Receiver<Arc<View>>, links: Links, metrics: Arc<Metrics>) -> Self {
+    pub fn new(view: watch::Receiver<Arc<View>>, links: Links, metrics: Arc<Metrics>) -> Arc<Self> {
         let pauses = Arc::new(Pauses::new(view.borrow().clone(), time::monotonic(), metrics.cluster.pauses.clone()));
         let index = Index::new(view.clone(), links.clone(), pauses.clone(), metrics.clone());
-        Self { view, links, pauses, index, copy_queues: Arc::default(), metrics }
+        Arc::new(Self { view, links, pauses, index, copy_queues: Arc::default(), metrics })
+    }
+
+    /// The current view of the live nodes.
+    pub fn view(&self) -> Arc<View> {
+        self.view.borrow().clone()
     }
 }

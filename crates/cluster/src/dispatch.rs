@@ -130,7 +130,7 @@ impl FrameHandler for Cluster {
             }
             Body::CopyRows(batch) => self.spawn_result(from, ask, records.clone().answer_copy(batch)),
             Body::StoreShared(store) => self.spawn_result(from, ask, records.clone().answer_store(store)),
-            Body::FetchShared(fetch) => self.spawn_reply(from, ask, records.clone().answer_fetch(fetch)),
+            Body::FetchShared(fetch) => self.spawn_result(from, ask, records.clone().answer_fetch(fetch)),
             Body::PushSlots(slots) => {
                 records.add_slots(from, slots);
                 links.reply(from, ask, reply::Body::Done(Done::default()));

@@ -148,16 +148,15 @@ impl Cluster {
         let claims = Claims::new(context.clone(), presence.clone(), rows.clone(), blocks, supervisor.clone());
         let federation = Arc::default();
         let copies = Copies::start(&context, &claims, &replicated, rows.clone(), &federation, &supervisor);
-        let Context { view, links, pauses, index, .. } = context;
         let permits = Arc::new(Semaphore::new(MAX_REQUESTS));
         let this = Self {
             me,
             store,
-            view,
-            links,
-            pauses,
+            view: context.view.clone(),
+            links: context.links.clone(),
+            pauses: context.pauses.clone(),
             presence,
-            index,
+            index: context.index.clone(),
             claims,
             records: replicated,
             services,

@@ -32,14 +32,10 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use prost::Message;
-use tokio::sync::watch;
 
-use super::copy_queues::CopyQueues;
 use crate::comparison::Rows;
 use crate::context::Context;
-use crate::index::Index;
-use crate::links::{Answer, Links};
-use crate::pauses::Pauses;
+use crate::links::Answer;
 use crate::proto::{FetchShared, SharedFound, SharedRecord, frame::Body, reply};
 use crate::view::{Member, View};
 pub use blocks::{Blocks, MAX_BLOCKS};
@@ -83,35 +79,26 @@ pub struct ReplicatedRecords {
     /// The blocks that operators have set.
     pub blocks: Arc<Blocks>,
     me: NodeRun,
-    view: watch::Receiver<Arc<View>>,
-    links: Links,
-    pauses: Arc<Pauses>,
-    index: Index,
+    context: Arc<Context>,
     records: Arc<dyn Records>,
     rows: Arc<Rows>,
     repairs: Arc<Repairs>,
     filter: Arc<Filter>,
-    copy_queues: Arc<CopyQueues>,
     observer: Arc<OnceLock<Observer>>,
 }
 
 impl ReplicatedRecords {
     /// Keeps this node's copies in the store of `rows`.
     #[must_use]
-    pub(super) fn new(me: NodeRun, context: Context, rows: Arc<Rows>) -> Self {
-        let Context { view, links, pauses, index, copy_queues, .. } = context;
+    pub(super) fn new(me: NodeRun, context: Arc<Context>, rows: Arc<Rows>) -> Self {
         Self {
             me,
-            view,
-            links,
-            pauses,
-            index,
+            context,
             records: rows.store.clone(),
             rows,
             repairs: Arc::default(),
             blocks: Arc::default(),
             filter: Arc::default(),
-            copy_queues,
             observer: Arc::default(),
         }
     }
@@ -148,15 +135,16 @@ impl ReplicatedRecords {
         // A node that has answered may be missing at the next attempt.
         let mut newest = None;
         loop {
-            let view = self.view.borrow().clone();
+            let view = self.context.view();
             let here = self.read(&row(kind.name(), id)).await?;
-            let asked = self.links.ask_each(elsewhere(&view, view.owners(hash)), &query, NODE_TIMEOUT);
+            let asked = self.context.links.ask_each(elsewhere(&view, view.owners(hash)), &query, NODE_TIMEOUT);
             let (mut found, mut all_answered) = collect(asked).await;
             found.extend(here);
             if found.is_empty() {
                 let others =
                     view.other_stores().filter(|node| !view.owners(hash).any(|owner| owner.store == node.store));
-                let (theirs, others_answered) = collect(self.links.ask_each(others, &query, NODE_TIMEOUT)).await;
+                let (theirs, others_answered) =
+                    collect(self.context.links.ask_each(others, &query, NODE_TIMEOUT)).await;
                 (found, all_answered) = (theirs, all_answered && others_answered);
             }
             newest = found.into_iter().chain(newest).reduce(|known, other| merged(&known, &other));
@@ -172,10 +160,10 @@ impl ReplicatedRecords {
     /// # Errors
     /// When this node's store fails.
     pub async fn fetch_from_all(&self, kind: SharedKind, id: &str) -> Result<(Option<SharedRecord>, bool), StoreError> {
-        let view = self.view.borrow().clone();
+        let view = self.context.view();
         let (found, all_answered) =
-            collect(self.links.ask_each(view.other_stores(), &by_id(kind, id), NODE_TIMEOUT)).await;
-        let is_complete = all_answered && !self.pauses.misses(&view, time::monotonic());
+            collect(self.context.links.ask_each(view.other_stores(), &by_id(kind, id), NODE_TIMEOUT)).await;
+        let is_complete = all_answered && !self.context.pauses.misses(&view, time::monotonic());
         for record in found.iter().filter(|record| record.kind == kind && record.id == id) {
             self.merge(record).await?;
         }
@@ -210,7 +198,7 @@ impl ReplicatedRecords {
     /// Whether this node is the first owner of the record of that kind and id.
     #[must_use]
     pub fn is_first_owner(&self, kind: SharedKind, id: &str) -> bool {
-        self.view.borrow().owners(hash(kind.name(), id)).next().is_some_and(|owner| owner.run == self.me)
+        self.context.view.borrow().owners(hash(kind.name(), id)).next().is_some_and(|owner| owner.run == self.me)
     }
 
     /// Counts the records of that kind of which this node is the first owner and for which `counts` holds. So no record
@@ -255,8 +243,8 @@ impl ReplicatedRecords {
         let mut retries = 0;
         loop {
             let nodes = self.nodes_with_tag(kind, tag).await;
-            let view = self.view.borrow().clone();
-            let asked = self.links.ask_each(view.other_stores_of(&nodes), &query, NODE_TIMEOUT);
+            let view = self.context.view();
+            let asked = self.context.links.ask_each(view.other_stores_of(&nodes), &query, NODE_TIMEOUT);
             let (theirs, all_answered) = collect(asked).await;
             found.extend(theirs);
             found.sort_by(|a, b| (&a.id, b.version).cmp(&(&b.id, a.version)));
@@ -298,15 +286,12 @@ impl ReplicatedRecords {
     }
 
     /// Replies to another node's look-up with this node's own records.
-    pub async fn answer_fetch(self, query: FetchShared) -> reply::Body {
-        let found = match query.id.as_str() {
-            "" => self.tagged_here(&query.kind, &query.tag).await,
-            id => self.read(&row(&query.kind, id)).await.map(|record| record.into_iter().collect()),
+    pub(crate) async fn answer_fetch(self, query: FetchShared) -> Result<reply::Body, StoreError> {
+        let records = match query.id.as_str() {
+            "" => self.tagged_here(&query.kind, &query.tag).await?,
+            id => self.read(&row(&query.kind, id)).await?.into_iter().collect(),
         };
-        match found {
-            Ok(records) => reply::Body::Shared(SharedFound { records }),
-            Err(error) => reply::Body::Failed(error.to_string()),
-        }
+        Ok(reply::Body::Shared(SharedFound { records }))
     }
 
     async fn read(&self, key: &[u8]) -> Result<Option<SharedRecord>, StoreError> {
@@ -327,7 +312,8 @@ impl ReplicatedRecords {
     /// Whether to repeat a look-up, because this process was paused a moment ago: some nodes did not answer, or are
     /// missing in `view`. Counts that in `retries`, and returns after the time between two attempts.
     async fn must_retry(&self, retries: &mut u32, view: &View, all_answered: bool) -> bool {
-        let must_retry = *retries < MAX_RETRIES && self.pauses.must_retry(view, !all_answered, time::monotonic());
+        let must_retry =
+            *retries < MAX_RETRIES && self.context.pauses.must_retry(view, !all_answered, time::monotonic());
         if must_retry {
             *retries += 1;
             tokio::time::sleep(RETRY_PAUSE).await;

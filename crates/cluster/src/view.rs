@@ -81,11 +81,8 @@ impl View {
                 }
                 continue;
             }
-            match members.get(&other.run.node) {
-                Some(known) if known.rank() >= other.rank() => {}
-                _ => {
-                    members.insert(other.run.node.clone(), other);
-                }
+            if members.get(&other.run.node).is_none_or(|known| known.rank() < other.rank()) {
+                members.insert(other.run.node.clone(), other);
             }
         }
         let me = mine.run.clone();

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 
 use super::bindings::{Binding, Merged, binding_found, bound, bound_from};
-use super::{Claims, PAGE};
+use super::{Claims, PAGE, Source};
 use crate::capabilities::Capability;
 use crate::index::Topic;
 use crate::proto::{Bound, frame::Body, reply};
@@ -47,7 +47,7 @@ impl Claims {
     /// has failed.
     pub fn announce_missed(&self) {
         self.fall_behind();
-        self.inner.copy_queues.add_gap();
+        self.inner.context.copy_queues.add_gap();
         self.inner.missed.notify_one();
     }
 
@@ -97,7 +97,7 @@ impl Claims {
         let Some((principal, binding)) = bound_from(offered) else {
             return Ok(reply::Body::Failed("unknown kind of principal".to_owned()));
         };
-        let learnt = self.learn(&principal, binding.clone(), Some(&from)).await;
+        let learnt = self.learn(&principal, binding.clone(), Source::Node(&from)).await;
         // Sessions of other keys end even if the store cannot take the binding.
         let winner = match learnt {
             Ok(merged) => merged.binding,
@@ -111,7 +111,7 @@ impl Claims {
         // A node that knows nothing of releases would answer with its void binding again, without end.
         if winner != binding && !self.inner.bindings.is_void(&principal, &binding) {
             // The link counts the frames that it refuses, so the error needs no handling.
-            let _ = self.inner.links.send(&from, Body::Bound(bound(&principal, &winner)));
+            let _ = self.inner.context.links.send(&from, Body::Bound(bound(&principal, &winner)));
         }
         Ok(reply::Body::Binding(binding_found(&winner)))
     }
@@ -129,7 +129,7 @@ impl Claims {
 
     /// The nodes whose sessions a name's first key may end. Such a session is listed before it asks who owns the name.
     pub(super) async fn nodes_with_sessions(&self, principal: &Principal) -> Vec<NodeRun> {
-        let index = &self.inner.index;
+        let index = &self.inner.context.index;
         if principal.kind != Kind::Mailbox {
             return index.nodes_with(Topic::Presence, Principal::session(&principal.name).hash()).await;
         }
@@ -150,7 +150,7 @@ impl Claims {
     /// Sends a binding to these nodes, without waiting for them.
     fn tell<'a>(&self, nodes: impl Iterator<Item = &'a Member>, principal: &Principal, binding: &Binding) {
         for node in nodes {
-            let _ = self.inner.links.send(&node.run, Body::Bound(bound(principal, binding)));
+            let _ = self.inner.context.links.send(&node.run, Body::Bound(bound(principal, binding)));
         }
     }
 }

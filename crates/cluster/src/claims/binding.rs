@@ -61,14 +61,8 @@ pub(super) fn row(prefix: &[u8], principal: &Principal) -> Bytes {
 }
 
 pub(super) fn principal_in(prefix: &[u8], row: &[u8]) -> Option<Principal> {
-    let (kind, name) = row.strip_prefix(prefix)?.split_first()?;
-    let kind = match kind {
-        b'v' => Kind::Vault,
-        b's' => Kind::Session,
-        b'm' => Kind::Mailbox,
-        b'p' => Kind::Peer,
-        _ => return None,
-    };
+    let (byte, name) = row.strip_prefix(prefix)?.split_first()?;
+    let kind = [Kind::Vault, Kind::Session, Kind::Mailbox, Kind::Peer].into_iter().find(|kind| kind.byte() == *byte)?;
     Some(Principal { kind, name: std::str::from_utf8(name).ok()?.into() })
 }
 

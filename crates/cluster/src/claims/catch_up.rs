@@ -145,7 +145,7 @@ impl Claims {
 
     /// Applies `change`, and tells the index whether this node now meets both conditions for being settled.
     pub(super) fn record_progress(&self, change: impl FnOnce(&mut Progress)) {
-        let index = &self.inner.index;
+        let index = &self.inner.context.index;
         let mut progress = self.inner.progress.lock();
         change(&mut progress);
         match (&progress.caught_up, &progress.handed_over) {
@@ -242,7 +242,7 @@ impl Claims {
             "this node is new or has lost data, and reaches no node that has the key bindings of the cluster, so \
              vaults cannot register here and clients without a proof cannot read"
         };
-        self.inner.metrics.problems.set(Kind::BindingsUnknown, "", is_stuck.then_some(detail));
+        self.inner.context.metrics.problems.set(Kind::BindingsUnknown, "", is_stuck.then_some(detail));
         Ok(attempt)
     }
 

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use super::Claims;
 use super::bindings::{Binding, bound};
+use super::{Claims, Source};
 use crate::capabilities::Capability;
 use crate::convert;
 use crate::proto::claim_verdict::Outcome;
@@ -142,7 +142,7 @@ impl Claims {
         if *owner == self.inner.me {
             return self.decide(claim).await;
         }
-        match self.inner.links.ask(owner, Body::Claim(claim.clone()), CLAIM_TIMEOUT).await {
+        match self.inner.context.links.ask(owner, Body::Claim(claim.clone()), CLAIM_TIMEOUT).await {
             Ok(reply::Body::Claim(verdict)) => verdict,
             _ => ClaimVerdict::default(),
         }
@@ -152,7 +152,8 @@ impl Claims {
     /// would have the binding until it has spread, and both may be on one machine.
     async fn store_third_copy(&self, view: &View, principal: &Principal, binding: &Binding) {
         let is_owner = |run: &NodeRun| view.owners(principal.hash()).any(|owner| owner.run == *run);
-        let answers = |node: &&Member| node.info.has(Capability::AllBindings) && !self.inner.links.is_silent(&node.run);
+        let answers =
+            |node: &&Member| node.info.has(Capability::AllBindings) && !self.inner.context.links.is_silent(&node.run);
         if is_owner(&view.me)
             && let Some(third) = view.other_stores().filter(answers).find(|node| !is_owner(&node.run))
         {
@@ -169,7 +170,7 @@ impl Claims {
         verdict: &ClaimVerdict,
     ) -> Result<Epoch, ClaimError> {
         let binding = Binding { key: proof.key.clone(), bound_at: Epoch(verdict.bound_at) };
-        let merged = self.learn(principal, binding, None).await.map_err(|_| ClaimError::Unavailable)?;
+        let merged = self.learn(principal, binding, Source::Here).await.map_err(|_| ClaimError::Unavailable)?;
         if merged.binding.key != proof.key {
             return Err(ClaimError::KeyMismatch);
         }

@@ -30,7 +30,7 @@ impl Claims {
     /// Compares all bindings with those of the upstream node, which also subscribes this node to the upstream's new
     /// bindings. A page that times out is repeated. If it does so twice, another node is tried, provided there is one.
     pub(super) async fn compare(&self, view: &View, upstream: &Member) -> Result<(), CompareError> {
-        self.inner.metrics.cluster.binding_comparisons.inc();
+        self.inner.context.metrics.cluster.binding_comparisons.inc();
         if !upstream.info.has(Capability::ComparesRows) {
             return self.compare_with_older(&upstream.run).await;
         }
@@ -65,7 +65,7 @@ impl Other for Upstream<'_> {
         if ranked(&self.claims.view()).first().map(|best| &best.run) != self.best {
             return Err(CompareError::Outdated);
         }
-        Ok(Some(ask_node(&self.claims.inner.links, self.node, request, PAGE_TIMEOUT).await?))
+        Ok(Some(ask_node(&self.claims.inner.context.links, self.node, request, PAGE_TIMEOUT).await?))
     }
 
     async fn send(&self, rows: Vec<(Bytes, Record)>) -> Result<(), CompareError> {

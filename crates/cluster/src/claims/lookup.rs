@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 
 use super::bindings::{Binding, PREFIX, binding_found, principal_in};
-use super::{ClaimError, Claims, NODE_TIMEOUT};
+use super::{ClaimError, Claims, NODE_TIMEOUT, Source};
 use crate::capabilities::Capability;
 use crate::index::Topic;
 use crate::proto::{self, BindingFound, frame::Body, reply};
@@ -116,7 +116,7 @@ impl Claims {
         let (view, replies) = self.ask_for(principal).await;
         if let Some(found) = replies.best {
             // The binding is valid even if this store fails to save it.
-            let merged = self.learn(principal, found.clone(), None).await;
+            let merged = self.learn(principal, found.clone(), Source::Here).await;
             return Ok(Some(merged.map_or(found, |merged| merged.binding)));
         }
         // A node that was not asked may have sent the binding since the caller read the store.
@@ -130,7 +130,7 @@ impl Claims {
         // Older releases keep a new binding only at its owner nodes, so one of them must have answered.
         let is_hidden =
             view.owners(principal.hash()).all(|owner| !has_all(owner) && replies.silent.contains(&owner.run));
-        let is_certain = is_vouched_for && !is_hidden && !self.inner.pauses.misses(&view, time::monotonic());
+        let is_certain = is_vouched_for && !is_hidden && !self.inner.context.pauses.misses(&view, time::monotonic());
         if is_certain { Ok(None) } else { Err(ClaimError::Unavailable) }
     }
 
@@ -138,7 +138,7 @@ impl Claims {
     /// replies.
     async fn ask_for(&self, principal: &Principal) -> (Arc<View>, Replies) {
         let query = Body::BindingQuery(proto::BindingQuery { principal: Some(convert::principal(principal)) });
-        let index = &self.inner.index;
+        let index = &self.inner.context.index;
         let (view, mut nodes) = index.owners_and_unsettled(Topic::Bindings, principal.hash());
         if index.is_settled(Topic::Bindings, &view.me) {
             let owners: Vec<_> = view.owners(principal.hash()).collect();
@@ -163,7 +163,7 @@ impl Claims {
 
     /// Sends `body` to each of `nodes`, and collects the bindings with which they reply.
     pub(super) async fn ask_all(&self, nodes: impl Iterator<Item = &Member>, body: &Body) -> Replies {
-        let mut answers = self.inner.links.ask_each(nodes, body, NODE_TIMEOUT);
+        let mut answers = self.inner.context.links.ask_each(nodes, body, NODE_TIMEOUT);
         let mut replies = Replies::default();
         let name = if let Body::BindingQuery(query) = body { query.principal.as_ref() } else { None };
         let release = convert::principal_from(name).and_then(|name| self.inner.bindings.blocks.release(&name));
@@ -194,7 +194,7 @@ impl Claims {
         Ok(reply::Body::Binding(found.as_ref().map_or(BindingFound { is_new, ..Default::default() }, binding_found)))
     }
 
-    fn unavailable(&self, error: &StoreError) -> ClaimError {
+    pub(super) fn unavailable(&self, error: &StoreError) -> ClaimError {
         self.log_store(error);
         ClaimError::Unavailable
     }

@@ -44,15 +44,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
-use super::copy_queues::CopyQueues;
 use crate::comparison::{PAGE, PAGE_TIMEOUT, Rows};
 use crate::context::Context;
-use crate::index::Index;
-use crate::links::Links;
-use crate::pauses::Pauses;
 use crate::presence::Presence;
 use crate::replicated_records::Blocks;
 use crate::resync::Resync;
@@ -61,7 +57,6 @@ use waystation_domain::clock::{Epoch, HybridClock};
 use waystation_domain::ids::NodeRun;
 use waystation_domain::principal::Principal;
 use waystation_observe::log_limiter::LogLimiter;
-use waystation_observe::metrics::Metrics;
 use waystation_observe::work::Work;
 use waystation_platform::time;
 use waystation_runtime::supervisor::Supervisor;
@@ -72,6 +67,7 @@ use catch_up::{ClusterSize, Progress};
 use catch_up_state::CatchUpState;
 pub use claim::{ClaimError, Proof};
 use neighbours::Neighbours;
+pub(crate) use spread::Source;
 
 /// Timeout for a node to report or store one binding.
 const NODE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -90,10 +86,7 @@ pub struct Claims {
 
 struct Inner {
     me: NodeRun,
-    view: watch::Receiver<Arc<View>>,
-    links: Links,
-    pauses: Arc<Pauses>,
-    index: Index,
+    context: Arc<Context>,
     presence: Presence,
     rows: Arc<Rows>,
     bindings: Bindings,
@@ -101,7 +94,6 @@ struct Inner {
     clock: Mutex<HybridClock>,
     rebound: RwLock<Vec<Arc<Rebound>>>,
     neighbours: Mutex<Neighbours>,
-    copy_queues: Arc<CopyQueues>,
     /// Sends the batches, one at a time to each neighbour.
     batches: Resync<NodeRun>,
     /// Wakes the task that catches up with the upstream node.
@@ -123,7 +115,6 @@ struct Inner {
     store_error: Mutex<Option<(Instant, StoreError)>>,
     /// Permits for binding names.
     bind_permits: Arc<Semaphore>,
-    metrics: Arc<Metrics>,
     supervisor: Supervisor,
 }
 
@@ -131,20 +122,16 @@ impl Claims {
     /// Keeps bindings in the store of `rows`.
     #[must_use]
     pub(super) fn new(
-        context: Context,
+        context: Arc<Context>,
         presence: Presence,
         rows: Arc<Rows>,
         blocks: Arc<Blocks>,
         supervisor: Supervisor,
     ) -> Self {
-        let Context { view, links, pauses, index, copy_queues, metrics } = context;
-        let first = view.borrow().clone();
+        let first = context.view();
         let inner = Inner {
             me: first.me.clone(),
-            view,
-            links,
-            pauses,
-            index,
+            context,
             presence,
             bindings: Bindings { records: rows.store.clone(), blocks },
             catch_up_state: CatchUpState::new(rows.store.clone()),
@@ -152,7 +139,6 @@ impl Claims {
             clock: Mutex::default(),
             rebound: RwLock::default(),
             neighbours: Mutex::default(),
-            copy_queues,
             batches: Resync::default(),
             behind: Notify::new(),
             progress: Mutex::default(),
@@ -164,7 +150,6 @@ impl Claims {
             log: Mutex::new(LogLimiter::once_a_minute()),
             store_error: Mutex::default(),
             bind_permits: Arc::new(Semaphore::new(MAX_BINDS)),
-            metrics,
             supervisor,
         };
         Self { inner: Arc::new(inner) }
@@ -194,7 +179,7 @@ impl Claims {
     }
 
     fn view(&self) -> Arc<View> {
-        self.inner.view.borrow().clone()
+        self.inner.context.view()
     }
 
     /// Awaits `done`, an operation for which a client waits, and reports its success or failure under `work`. A refusal
@@ -204,7 +189,7 @@ impl Claims {
         work: Work,
         done: impl Future<Output = Result<T, ClaimError>>,
     ) -> Result<T, ClaimError> {
-        let (begun, outcomes) = (Instant::now(), &self.inner.metrics.work);
+        let (begun, outcomes) = (Instant::now(), &self.inner.context.metrics.work);
         let outcome = done.await;
         match &outcome {
             Ok(_) => outcomes.served(work),

@@ -3,7 +3,7 @@
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::bindings::{self, Binding, bound};
-use super::{Claims, MAX_BINDS};
+use super::{Claims, MAX_BINDS, Source};
 use crate::proto::frame::Body;
 use waystation_domain::principal::Principal;
 use waystation_store::{Record, StoreError};
@@ -26,7 +26,7 @@ impl Claims {
     /// # Errors
     /// When the store fails.
     pub async fn take_over(&self, principal: &Principal, binding: Binding) -> Result<(), StoreError> {
-        let merged = self.learn(principal, binding, None).await?;
+        let merged = self.learn(principal, binding, Source::Here).await?;
         // This node is no owner node of the name, so the sender's view differs or an owner node has failed.
         if merged.has_new_key() && self.view().owners(principal.hash()).all(|owner| owner.run != self.inner.me) {
             self.hand_over_later(principal);

@@ -4,9 +4,9 @@
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::Claims;
 use super::bindings::{Binding, bound};
 use super::spread::Source;
+use super::{ClaimError, Claims};
 use crate::convert;
 use crate::index::Topic;
 use crate::proto::claim_verdict::Outcome;
@@ -14,9 +14,6 @@ use crate::proto::{self, ClaimVerdict, frame::Body};
 use waystation_domain::clock::Millis;
 use waystation_domain::principal::{Kind, Principal};
 use waystation_store::StoreError;
-
-/// A claim cannot be decided at the moment. If a store error is the cause, it has already been logged.
-struct Undecided;
 
 impl Claims {
     /// Decides on a claim, as one of the owner nodes of its name.
@@ -27,7 +24,7 @@ impl Claims {
         if self.view().owners(principal.hash()).next().is_some_and(|first| first.run == self.inner.me) {
             return self.decide_as_first_owner(&principal, claim).await;
         }
-        let known = self.inner.bindings.get(&principal).await.map_err(|error| self.undecided(&error));
+        let known = self.inner.bindings.get(&principal).await.map_err(|error| self.unavailable(&error));
         self.judge(&principal, claim, known).await
     }
 
@@ -42,7 +39,7 @@ impl Claims {
         &self,
         principal: &Principal,
         claim: &proto::Claim,
-        binding: Result<Option<Binding>, Undecided>,
+        binding: Result<Option<Binding>, ClaimError>,
     ) -> ClaimVerdict {
         let Ok(binding) = binding else { return verdict(Outcome::Unavailable) };
         if binding.as_ref().is_some_and(|binding| binding.key != claim.key) {
@@ -61,17 +58,17 @@ impl Claims {
         }
     }
 
-    async fn find_or_bind(&self, principal: &Principal, claim: &proto::Claim) -> Result<Option<Binding>, Undecided> {
-        let mut found = self.inner.bindings.get(principal).await.map_err(|error| self.undecided(&error))?;
+    async fn find_or_bind(&self, principal: &Principal, claim: &proto::Claim) -> Result<Option<Binding>, ClaimError> {
+        let mut found = self.inner.bindings.get(principal).await.map_err(|error| self.unavailable(&error))?;
         // No other key can own a name that is the key itself, so even a node that knows no bindings may bind it.
         let is_own_key = principal.kind == Kind::Mailbox && *principal.name == hex::encode(&claim.key);
         if found.is_none() && !is_own_key {
-            found = self.find_elsewhere(principal).await.map_err(|_| Undecided)?;
+            found = self.find_elsewhere(principal).await?;
         }
         if found.is_some() || !claim.may_bind {
             return Ok(found);
         }
-        let permit = self.inner.bind_permits.clone().try_acquire_owned().map_err(|_| Undecided)?;
+        let permit = self.inner.bind_permits.clone().try_acquire_owned().map_err(|_| ClaimError::Unavailable)?;
         let this = self.clone();
         let principal = principal.clone();
         let key = claim.key.clone();
@@ -81,7 +78,7 @@ impl Claims {
             let _ = sender.send(this.bind(&principal, key).await);
             drop(permit);
         });
-        answer.await.map_err(|_| Undecided)?.map(Some).map_err(|error| self.undecided(&error))
+        answer.await.map_err(|_| ClaimError::Unavailable)?.map(Some).map_err(|error| self.unavailable(&error))
     }
 
     /// Binds a free name to `key`, and tells the name's owner nodes and the nodes with sessions under the name. Returns
@@ -95,7 +92,7 @@ impl Claims {
         self.notify(principal, &binding);
         self.pass_on(principal, &binding, Source::Here);
         let mut nodes = self.nodes_with_sessions(principal).await;
-        let (view, owners) = self.inner.index.owners_and_unsettled(Topic::Bindings, principal.hash());
+        let (view, owners) = self.inner.context.index.owners_and_unsettled(Topic::Bindings, principal.hash());
         nodes.extend(owners);
         nodes.extend(self.relaying_siblings());
         let told = view.others().filter(|other| nodes.contains(&other.run));
@@ -108,14 +105,9 @@ impl Claims {
         }
         // Another node may have an older binding by now.
         match replies.best.filter(|found| found.beats(&binding)) {
-            Some(older) => Ok(self.learn(principal, older, None).await?.binding),
+            Some(older) => Ok(self.learn(principal, older, Source::Here).await?.binding),
             None => Ok(binding),
         }
-    }
-
-    fn undecided(&self, error: &StoreError) -> Undecided {
-        self.log_store(error);
-        Undecided
     }
 }
 

@@ -31,7 +31,7 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::fro
 
 /// Where a binding comes from.
 #[derive(Clone, Copy)]
-pub(super) enum Source<'a> {
+pub(crate) enum Source<'a> {
     /// This node has created the binding, or has looked it up.
     Here,
     /// Another node of this cluster has sent the binding.
@@ -43,31 +43,8 @@ pub(super) enum Source<'a> {
 
 impl Claims {
     /// Merges a binding into the store. If the store changes, this ends the sessions of other keys and forwards the
-    /// binding. `from` is the node that sent the binding, if any.
-    pub(super) async fn learn(
-        &self,
-        principal: &Principal,
-        binding: Binding,
-        from: Option<&NodeRun>,
-    ) -> Result<Merged, StoreError> {
-        self.learn_from(principal, binding, from.map_or(Source::Here, Source::Node)).await
-    }
-
-    /// Like [`Claims::learn`], for a binding from a federated cluster, which can take a name only from a key that was
-    /// bound after `watermark`. Returns the binding that the name has now.
-    pub(crate) async fn learn_from_cluster(
-        &self,
-        principal: &Principal,
-        binding: Binding,
-        from: &ClusterName,
-        watermark: Option<Epoch>,
-    ) -> Result<Binding, StoreError> {
-        Ok(self.learn_from(principal, binding, Source::Cluster(from, watermark)).await?.binding)
-    }
-
-    /// Merges, forwards and announces a binding. Every binding that this node has not created itself passes through
-    /// here.
-    async fn learn_from(
+    /// binding. Every binding that this node has not created itself passes through here.
+    pub(crate) async fn learn(
         &self,
         principal: &Principal,
         binding: Binding,
@@ -86,13 +63,13 @@ impl Claims {
             self.log_store(error);
             // Either the write failed, or it succeeded and the binding is not forwarded. Comparisons repair both.
             self.fall_behind();
-            self.inner.copy_queues.add_gap();
+            self.inner.context.copy_queues.add_gap();
         })?;
         if merged.binding.key.is_empty() {
             return Ok(merged);
         }
         if merged.is_news() {
-            self.inner.metrics.cluster.bindings_received.inc();
+            self.inner.context.metrics.cluster.bindings_received.inc();
             self.pass_on(principal, &merged.binding, from);
         } else if matches!(from, Source::Node(node) if self.relaying_siblings().contains(node)) {
             self.tell_neighbours(principal, &merged.binding, None);
@@ -104,7 +81,7 @@ impl Claims {
     /// Merges the bindings that a neighbour has sent. Names of an unknown kind come from a later release, and are
     /// skipped.
     pub(super) async fn learn_all(&self, bindings: Vec<Bound>, from: &NodeRun) -> Result<(), StoreError> {
-        let learn = async |(principal, binding)| self.learn(&principal, binding, Some(from)).await.map(drop);
+        let learn = async |(principal, binding)| self.learn(&principal, binding, Source::Node(from)).await.map(drop);
         try_join_all(bindings.into_iter().filter_map(bound_from).map(learn)).await.map(drop)
     }
 
@@ -115,7 +92,7 @@ impl Claims {
             Source::Node(node) => (Some(node), None),
             Source::Cluster(cluster, _) => (None, Some(cluster)),
         };
-        self.inner.copy_queues.add(|| Row::Binding(bound(principal, binding)), cluster, time::now());
+        self.inner.context.copy_queues.add(|| Row::Binding(bound(principal, binding)), cluster, time::now());
         self.tell_neighbours(principal, binding, node);
     }
 
@@ -178,7 +155,7 @@ impl Claims {
     /// Sends bindings to a node, and waits until they are durable there.
     pub(super) async fn send_bindings(&self, to: &NodeRun, batch: BindingsSpread) -> Result<BindingsTaken, AskError> {
         let timeout = if batch.bindings.is_empty() { PROBE_TIMEOUT } else { PAGE_TIMEOUT };
-        match self.inner.links.ask(to, Body::BindingsSpread(batch), timeout).await? {
+        match self.inner.context.links.ask(to, Body::BindingsSpread(batch), timeout).await? {
             reply::Body::BindingsTaken(taken) => Ok(taken),
             _ => Err(AskError::Failed("unexpected reply".to_owned())),
         }

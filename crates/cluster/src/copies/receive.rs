@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::compare::compares_purges;
 use super::{Copies, NOT_LISTED};
+use crate::claims::Source;
 use crate::claims::bindings::{Binding, bound, bound_from};
 use crate::comparison::{BATCH_BYTES, BATCH_ROWS};
 use crate::federation_api::{Caller, ClusterName};
@@ -102,7 +103,7 @@ impl Copies {
         watermark: Option<Epoch>,
     ) -> Result<Option<Row>, StoreError> {
         let Some((name, offered)) = check_binding(offered) else { return Ok(self.skip()) };
-        let own = self.claims.learn_from_cluster(&name, offered.clone(), from, watermark).await?;
+        let own = self.claims.learn(&name, offered.clone(), Source::Cluster(from, watermark)).await?.binding;
         let remote = self.remote(from);
         // The key is empty if the name was released here, and is still free.
         if own.key.is_empty() || own.key == offered.key {

@@ -33,7 +33,6 @@ pub use self::detector::INTERVAL;
 pub use self::problems::{AbsentRun, PublishedProblems, PublishedStores};
 pub use self::resolver::Resolver;
 use self::roster::Roster;
-use self::seeds::Leads;
 pub use self::start::{MembershipConfig, MembershipError};
 use super::node_info::{EXTRA_PREFIX, Load, MAX_EXTRAS, Standing, is_fit_to_publish};
 use super::view::{Superseded, View};
@@ -86,7 +85,8 @@ struct Shared {
     roster: watch::Receiver<Roster>,
     view: watch::Receiver<Arc<View>>,
     superseded: watch::Receiver<Option<Superseded>>,
-    leads: watch::Receiver<Leads>,
+    /// Whether all seeds resolve, and lead to this node alone.
+    only_me: watch::Receiver<bool>,
     leave: CancellationToken,
     left: CancellationToken,
 }
@@ -156,9 +156,9 @@ impl Membership {
 
     /// Waits until the seeds have led to this node alone for [`ALONE_TIME`].
     async fn wait_until_alone(&self) {
-        let mut leads = self.shared.leads.clone();
-        while leads.wait_for(|leads| *leads == Leads::ToThisNode).await.is_ok() {
-            match tokio::time::timeout(ALONE_TIME, leads.wait_for(|leads| *leads != Leads::ToThisNode)).await {
+        let mut only_me = self.shared.only_me.clone();
+        while only_me.wait_for(|is_set| *is_set).await.is_ok() {
+            match tokio::time::timeout(ALONE_TIME, only_me.wait_for(|is_set| !is_set)).await {
                 Ok(Ok(_)) => {}
                 Ok(Err(_)) => break,
                 Err(_) => return,

@@ -23,17 +23,6 @@ const LOOKUP_ALONE: Duration = Duration::from_secs(1);
 /// Interval between look-ups once other nodes are known. They join clusters that started separately.
 const LOOKUP: Duration = Duration::from_secs(10);
 
-/// The nodes to which the seeds lead.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Leads {
-    /// Unknown, because some name does not resolve yet.
-    Unknown,
-    /// To this node only.
-    ToThisNode,
-    /// To other nodes.
-    ToOthers,
-}
-
 /// The seeds of this node.
 pub struct Seeds {
     /// Seeds that are addresses.
@@ -51,8 +40,8 @@ impl Seeds {
         Self { names: names.cloned().collect(), addresses: addresses.collect(), bound, resolver }
     }
 
-    /// Resolves names, for ever. `leads` is updated with where all seeds lead.
-    pub async fn run(self, shared: Arc<Shared>, leads: watch::Sender<Leads>) {
+    /// Resolves names, for ever. `only_me` is set while all seeds resolve, and lead to this node alone.
+    pub async fn run(self, shared: Arc<Shared>, only_me: watch::Sender<bool>) {
         let mut reports = LogLimiter::once_a_minute();
         loop {
             let (mut found, unresolved) = self.look_up(&mut reports).await;
@@ -62,15 +51,11 @@ impl Seeds {
             // Another node may have this port at another address of this machine, so such a seed is contacted too.
             found.retain(|address| ![shared.gossip, self.bound].contains(address));
             *shared.seeds.lock() = found.into_iter().collect();
-            let now = match (others, unresolved) {
-                (0, 0) => Leads::ToThisNode,
-                (0, _) => Leads::Unknown,
-                (_, _) => Leads::ToOthers,
-            };
-            leads.send_if_modified(|before| std::mem::replace(before, now) != now);
+            let now = others == 0 && unresolved == 0;
+            only_me.send_if_modified(|before| std::mem::replace(before, now) != now);
             if self.names.is_empty() {
                 // Addresses never change.
-                return leads.closed().await;
+                return only_me.closed().await;
             }
             tokio::time::sleep(if shared.is_alone() { LOOKUP_ALONE } else { LOOKUP }).await;
         }

@@ -16,7 +16,7 @@ use super::problems::NO_PROBLEMS;
 use super::resolver::Resolver;
 use super::roster::Roster;
 use super::rounds::Rounds;
-use super::seeds::{Leads, Seeds};
+use super::seeds::Seeds;
 use super::view_updater::ViewUpdater;
 use super::{DEAD_MEMORY, Membership, Shared, address, address_change};
 use crate::gossip::SealedTransport;
@@ -138,7 +138,7 @@ impl Membership {
             let (roster_sender, roster) = watch::channel(Roster::default());
             let (view_sender, view) = watch::channel(Arc::new(View::assemble(mine.clone(), []).0));
             let (superseded_sender, superseded) = watch::channel(None);
-            let (leads_sender, leads) = watch::channel(Leads::Unknown);
+            let (only_me_sender, only_me) = watch::channel(false);
             let leave = supervisor.token().child_token();
             let left = CancellationToken::new();
             let shared = Arc::new(Shared {
@@ -153,7 +153,7 @@ impl Membership {
                 roster,
                 view,
                 superseded,
-                leads,
+                only_me,
                 leave,
                 left,
             });
@@ -170,7 +170,7 @@ impl Membership {
                 async move {
                     let leave = shared.leave.clone();
                     let address = address_change::publish_changes(shared.clone(), listening, resolver);
-                    leave.run_until_cancelled(futures::future::join(seeds.run(shared, leads_sender), address)).await;
+                    leave.run_until_cancelled(futures::future::join(seeds.run(shared, only_me_sender), address)).await;
                     Ok::<(), std::convert::Infallible>(())
                 }
             });

@@ -11,9 +11,9 @@ use tokio::time::Instant;
 
 use super::roster::{Absence, Roster};
 use super::{GOSSIP_DELAY, MembershipError, Shared};
+use crate::convert;
 use crate::node_info::{LEFT, NodeInfo, NodeInfoError, flag};
 use crate::view::{Member, Superseded, View};
-use waystation_domain::ids::{Generation, NodeRun};
 use waystation_observe::metrics::{MemberState, Metrics, count};
 use waystation_observe::problems::Kind;
 
@@ -106,14 +106,8 @@ impl ViewUpdater {
             }
             changed
         });
-        if superseded.is_some() {
-            self.superseded.send_if_modified(|known| {
-                let first = known.is_none();
-                if first {
-                    *known = superseded;
-                }
-                first
-            });
+        if superseded.is_some() && self.superseded.borrow().is_none() {
+            self.superseded.send_replace(superseded);
         }
     }
 
@@ -150,7 +144,7 @@ impl ViewUpdater {
     }
 
     async fn announce_leave(&self) {
-        if self.shared.view.borrow().others().next().is_none() {
+        if self.shared.is_alone() {
             return;
         }
         self.shared.set(LEFT, flag(true)).await;
@@ -195,8 +189,7 @@ fn log_changes(old: &View, new: &View, roster: &Roster) {
 
 fn member(id: &ChitchatId, state: &NodeState) -> Result<Member, NodeInfoError> {
     let info = NodeInfo::from_pairs(state.key_values())?;
-    let node = id.node_id.parse().map_err(|_| NodeInfoError::Bad("node id"))?;
-    let run = NodeRun { node, generation: Generation(id.generation_id) };
+    let run = convert::node_run(&id.node_id, id.generation_id).ok_or(NodeInfoError::Bad("node id"))?;
     Ok(Member::new(run, id.gossip_advertise_addr, info))
 }
 

@@ -98,7 +98,7 @@ impl Presence {
             let holds = Body::Holds(proto::Holds { principal: Some(convert::principal(principal)) });
             let candidates = self.candidates(principal, &view).await;
             let others = view.others().filter(|other| Some(&other.run) != tried && candidates.contains(&other.run));
-            let all = self.combine(self.inner.links.ask_each(others, &holds, NODE_TIMEOUT), false).await;
+            let all = self.combine(self.inner.context.links.ask_each(others, &holds, NODE_TIMEOUT), false).await;
             if let Some((liveness, epoch, run)) = all.best {
                 break (Located::At { run, epoch, liveness }, "asked_all");
             }
@@ -106,7 +106,7 @@ impl Presence {
             let is_silent = owners.silent || all.silent;
             match owners.lost.or_else(|| self.lost_with_its_owners(principal)) {
                 // After a pause of this process, a node that it has not seen again may serve the principal: retry.
-                _ if may_retry && self.inner.pauses.must_retry(&view, is_silent, time::monotonic()) => {}
+                _ if may_retry && self.inner.context.pauses.must_retry(&view, is_silent, time::monotonic()) => {}
                 Some(wait) => break (Located::Lost(wait), "lost"),
                 // An owner that did not answer may know that the principal's node has just died.
                 None if !is_silent => break (Located::Absent, "absent"),
@@ -116,7 +116,7 @@ impl Presence {
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         };
-        count(&self.inner.metrics.cluster.lookups, outcome);
+        count(&self.inner.context.metrics.cluster.lookups, outcome);
         located
     }
 
@@ -127,7 +127,7 @@ impl Presence {
         if principal.kind != Kind::Vault {
             return others.collect();
         }
-        let listed = self.inner.index.nodes_with(Topic::Presence, principal.hash()).await;
+        let listed = self.inner.context.index.nodes_with(Topic::Presence, principal.hash()).await;
         // The index knows nothing of a node that has left meanwhile. Its silence has the look-up repeated.
         let now = self.view();
         others.filter(|other| listed.contains(other) || !now.is_live(other)).collect()
@@ -146,7 +146,7 @@ impl Presence {
             }
         }
         let locate = Body::Locate(proto::Locate { principal: Some(convert::principal(principal)) });
-        let asked = self.inner.links.ask_each(view.owners(principal.hash()), &locate, NODE_TIMEOUT);
+        let asked = self.inner.context.links.ask_each(view.owners(principal.hash()), &locate, NODE_TIMEOUT);
         let replies = self.combine(asked, true).await;
         Replies { lost: lost.max(replies.lost), ..replies }
     }

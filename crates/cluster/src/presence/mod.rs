@@ -10,7 +10,7 @@
 //! An owner's word is not enough to report a principal absent: first, every live node that may serve the principal is
 //! asked itself; for vaults, the [index](super::index) says which those are. So nodes that come and go can make a
 //! look-up slower, but never wrong. Nor is a principal reported absent while all its owners have just been lost
-//! ([`lost`]), or before a node whose process was paused has seen the other nodes again ([`Pauses`]).
+//! ([`lost`]), or before a node whose process was paused has seen the other nodes again ([`crate::pauses`]).
 //!
 //! A node at which a vault registers notifies the nodes that know the vault. One that it could not reach learns it from
 //! the owners, when it announces the older session that it still has.
@@ -25,21 +25,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::watch;
 use tokio::time::timeout_at;
 
 use crate::context::Context;
 use crate::convert;
-use crate::index::{Index, Listing, Topic};
-use crate::links::Links;
-use crate::pauses::Pauses;
+use crate::index::{Listing, Topic};
 use crate::proto::{self, Located as LocatedReply, frame::Body, reply};
 use crate::resync::Resync;
 use crate::view::{Member, View};
 use waystation_domain::clock::{Epoch, Millis};
 use waystation_domain::ids::NodeRun;
 use waystation_domain::principal::{Kind, Liveness, Principal};
-use waystation_observe::metrics::Metrics;
 use waystation_platform::time;
 use waystation_runtime::supervisor::Supervisor;
 
@@ -66,16 +62,13 @@ pub struct Presence {
 
 struct Inner {
     me: NodeRun,
-    view: watch::Receiver<Arc<View>>,
-    links: Links,
+    context: Arc<Context>,
     grace: Duration,
     /// The principals that this node serves. The lock is held until a change, or its repetition, has been sent, so that
     /// the owners get these in order.
     sessions: Mutex<HashMap<Principal, Served>>,
-    index: Index,
     directory: Mutex<Directory>,
     lost: Mutex<LostNodes>,
-    pauses: Arc<Pauses>,
     /// Nodes whose link is new. They may have missed any announcement.
     relinked: Mutex<HashSet<NodeRun>>,
     /// Principals that are still to be announced to owner nodes.
@@ -85,7 +78,6 @@ struct Inner {
     followed: Mutex<Arc<View>>,
     /// The last view that was followed or met by a withdrawal, and since when it is known.
     last_view: Mutex<(Arc<View>, Millis)>,
-    metrics: Arc<Metrics>,
 }
 
 /// The sessions of a principal at this node.
@@ -99,26 +91,21 @@ struct Served {
 impl Presence {
     /// Starts with an empty directory. `grace` is how long vault requests wait for a principal whose node has died.
     #[must_use]
-    pub(super) fn new(me: NodeRun, context: Context, grace: Duration) -> Self {
-        let Context { view, links, pauses, index, metrics, .. } = context;
-        let seen = view.borrow().clone();
+    pub(super) fn new(me: NodeRun, context: Arc<Context>, grace: Duration) -> Self {
+        let seen = context.view();
         let now = time::monotonic();
         let inner = Inner {
-            index,
             sessions: Mutex::default(),
             directory: Mutex::default(),
             lost: Mutex::default(),
-            pauses,
             relinked: Mutex::default(),
             backlog: Mutex::default(),
             resync: Resync::default(),
             followed: Mutex::new(seen.clone()),
             last_view: Mutex::new((seen, now)),
             me,
-            view,
-            links,
+            context,
             grace,
-            metrics,
         };
         Self { inner: Arc::new(inner) }
     }
@@ -135,7 +122,8 @@ impl Presence {
     /// Announces to the owner nodes that this node serves `principal` since `epoch`.
     pub fn announce(&self, principal: &Principal, epoch: Epoch, liveness: Liveness) {
         let mut sessions = self.inner.sessions.lock();
-        let _listing = (principal.kind != Kind::Peer).then(|| self.inner.index.list(Topic::Presence, principal.hash()));
+        let _listing =
+            (principal.kind != Kind::Peer).then(|| self.inner.context.index.list(Topic::Presence, principal.hash()));
         sessions.insert(principal.clone(), Served { epoch, liveness, _listing });
         let view = self.view();
         let followed = self.inner.followed.lock().clone();
@@ -164,7 +152,7 @@ impl Presence {
                 let body = proto::Withdraw { principal: Some(convert::principal(principal)), epoch: epoch.0 };
                 // An owner that misses this routes requests here, learns that the principal is gone, and asks all
                 // nodes.
-                let _ = self.inner.links.send(&node.run, Body::Withdraw(body));
+                let _ = self.inner.context.links.send(&node.run, Body::Withdraw(body));
             }
         }
     }
@@ -266,13 +254,13 @@ impl Presence {
     }
 
     fn view(&self) -> Arc<View> {
-        self.inner.view.borrow().clone()
+        self.inner.context.view()
     }
 
     fn announce_to(&self, owner: &NodeRun, principal: &Principal, epoch: Epoch, liveness: Liveness) {
         if *owner == self.inner.me {
             self.inner.directory.lock().announce(principal, owner, epoch, liveness);
-        } else if self.inner.links.send(owner, announcement(principal, epoch, liveness)).is_err() {
+        } else if self.inner.context.links.send(owner, announcement(principal, epoch, liveness)).is_err() {
             self.announce_later(owner, principal);
         }
     }
@@ -283,7 +271,7 @@ impl Presence {
     }
 
     async fn follow(&self) {
-        let mut views = self.inner.view.clone();
+        let mut views = self.inner.context.view.clone();
         // Until then, nodes that see the last change late may announce principals here that others own.
         let mut lag_ends = None::<Millis>;
         while !matches!(timeout_at(time::next_tick(TICK).deadline(), views.changed()).await, Ok(Err(_))) {
@@ -310,14 +298,14 @@ impl Presence {
     }
 
     fn update_entries(&self, view: &View) {
-        self.inner.lost.lock().note_silence(|run| self.inner.links.is_silent(run), time::monotonic());
+        self.inner.lost.lock().note_silence(|run| self.inner.context.links.is_silent(run), time::monotonic());
         self.inner.lost.lock().observe(&self.view(), time::monotonic(), self.inner.grace);
         let mut directory = self.inner.directory.lock();
         // A change of the view marks the entries, which ends the steady state.
         if !directory.is_steady() {
             directory.update(|run| view.is_live(run), time::monotonic(), self.inner.grace);
         }
-        self.inner.metrics.cluster.presence_entries.set(directory.len() as i64);
+        self.inner.context.metrics.cluster.presence_entries.set(directory.len() as i64);
     }
 
     /// Queues the principals served here for their new owners, and for nodes whose link is new.
@@ -371,7 +359,7 @@ impl Presence {
             self.inner.directory.lock().announce(principal, node, *epoch, *liveness);
             return true;
         }
-        let sent = self.inner.links.queue_if_room(node, announcement(principal, *epoch, *liveness)).is_ok();
+        let sent = self.inner.context.links.queue_if_room(node, announcement(principal, *epoch, *liveness)).is_ok();
         if !sent {
             self.announce_later(node, principal);
         }

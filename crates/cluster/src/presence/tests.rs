@@ -1,11 +1,14 @@
 //! Presence of one node, whose view the test decides. The node is an owner itself, so it needs no links.
 
 use futures::FutureExt;
+use tokio::sync::watch;
 
 use super::*;
 use crate::ClusterSettings;
+use crate::links::Links;
 use crate::partition::Partition;
 use crate::pauses::MIN_PAUSE;
+use waystation_observe::metrics::Metrics;
 use waystation_runtime::budget::Budget;
 
 const GRACE: Duration = Duration::from_secs(15);
@@ -49,7 +52,7 @@ async fn only_after_a_pause_a_look_up_waits_for_a_missing_node_and_not_for_ever(
         views.send_replace(view(&[]));
         let begun = tokio::time::Instant::now();
         let located = tokio::select! {
-            () = presence.inner.pauses.run(watched) => unreachable!(),
+            () = presence.inner.context.pauses.run(watched) => unreachable!(),
             located = presence.locate_anew(&vault) => located,
         };
         assert_eq!((located, begun.elapsed()), (Located::Absent, Duration::from_secs(seconds)));
@@ -100,7 +103,7 @@ async fn a_node_whose_link_took_nothing_gets_the_announcements_later() {
     assert_eq!((send(), waiting()), (Some(false), Some(1)));
     // The queue of a link takes frames until the first attempt to connect fails. This test awaits nothing, so there is
     // none.
-    presence.inner.links.follow(&both);
+    presence.inner.context.links.follow(&both);
     assert_eq!((send(), waiting()), (Some(true), Some(0)));
     presence.announce_again(&both, &both).now_or_never();
     assert_eq!(waiting(), None, "an empty set would keep its memory");

@@ -175,7 +175,7 @@ impl ReplicatedRecords {
     /// Keeps sending each other node the blocks that it has not confirmed, and never returns. Unless `is_loaded` is
     /// set, it also retries [`ReplicatedRecords::load_blocks`] until that succeeds.
     pub async fn spread_blocks(&self, mut is_loaded: bool) {
-        let (mut views, mut changes) = (self.view.clone(), self.blocks.changes());
+        let (mut views, mut changes) = (self.context.view.clone(), self.blocks.changes());
         let mut confirmed = HashMap::<NodeRun, u64>::new();
         loop {
             is_loaded = is_loaded || self.load_blocks().await.is_ok();

@@ -160,9 +160,9 @@ impl ReplicatedRecords {
     }
 
     async fn announce_slots(&self, slots: Vec<u32>, needs_them: fn(&&Member) -> bool) {
-        let view = self.view.borrow().clone();
+        let view = self.context.view();
         let body = Body::PushSlots(PushSlots { slots, ends_list: false });
-        let answers = self.links.ask_each(view.others().filter(needs_them), &body, NODE_TIMEOUT);
+        let answers = self.context.links.ask_each(view.others().filter(needs_them), &body, NODE_TIMEOUT);
         answers.count().await;
     }
 
@@ -179,7 +179,7 @@ impl ReplicatedRecords {
     /// Recomputes whether the filter is complete, which means that it includes the lists of all live nodes.
     fn update_completeness(&self) {
         let mut state = self.filter.state.lock();
-        let view = self.view.borrow().clone();
+        let view = self.context.view();
         if state.heard.len() > MAX_REMEMBERED {
             state.heard.retain(|run| view.is_live(run));
         }
@@ -188,7 +188,7 @@ impl ReplicatedRecords {
 
     /// Reads this node's list from its store, and keeps the filters of the other nodes up to date.
     pub(crate) async fn spread_filter(&self) {
-        let mut views = self.view.clone();
+        let mut views = self.context.view.clone();
         let assess = async {
             while views.changed().await.is_ok() {
                 self.update_completeness();
@@ -199,7 +199,7 @@ impl ReplicatedRecords {
 
     /// Reads this node's list from the store, and then sends it in rounds whenever the list or the view changes.
     async fn send_lists(&self) {
-        let mut views = self.view.clone();
+        let mut views = self.context.view.clone();
         let mut view = views.borrow().clone();
         let mut confirmed = HashMap::new();
         let mut is_store_read = false;
@@ -253,7 +253,7 @@ impl ReplicatedRecords {
             if *confirmed == Some(end) {
                 return true;
             }
-            if self.links.ask(node, Body::PushSlots(frame), NODE_TIMEOUT).await.is_err() {
+            if self.context.links.ask(node, Body::PushSlots(frame), NODE_TIMEOUT).await.is_err() {
                 return false;
             }
             *confirmed = Some(end);

@@ -75,7 +75,7 @@ struct Keeper<'a> {
 impl ReplicatedRecords {
     /// Schedules a comparison with a node whose link is new, because either may have missed records.
     pub(crate) fn link_up(&self, node: &NodeRun) {
-        let view = self.view.borrow();
+        let view = self.context.view.borrow();
         let is_left_to = |node: &Member| view.mine().is_some_and(|mine| repairs_both(node, mine));
         if let Some(node) = view.members.get(&node.node).filter(|node| !is_left_to(node)) {
             self.repairs.stores.request(node.store.clone());
@@ -140,7 +140,7 @@ impl ReplicatedRecords {
     }
 
     fn is_only_store(&self) -> bool {
-        self.view.borrow().other_stores().next().is_none()
+        self.context.view.borrow().other_stores().next().is_none()
     }
 
     /// Begins anew with each store that owns further records now: a new one, or any if a keeper has gone.
@@ -155,11 +155,11 @@ impl ReplicatedRecords {
     /// Sends a store the records that it lacks, for as long as it has a live node.
     async fn repair(&self, store: StoreId) -> bool {
         // A node that drains may stop at any moment.
-        if self.view.borrow().mine().is_some_and(|mine| !mine.info.draining) {
+        if self.context.view.borrow().mine().is_some_and(|mine| !mine.info.draining) {
             sleep(DELAY).await;
         }
         self.repairs.stores.cancel(&store);
-        let view = self.view.borrow().clone();
+        let view = self.context.view();
         let fetches = view.mine().zip(view.node_of(&store)).is_some_and(|(mine, node)| repairs_both(mine, node));
         let direction = if fetches { Direction::Both } else { Direction::Send };
         let mut comparison = Comparison::with_node(&self.rows, PREFIX.into(), direction);
@@ -167,7 +167,7 @@ impl ReplicatedRecords {
         loop {
             // The semaphore is never closed.
             let permit = self.repairs.permits.acquire().await;
-            let view = self.view.borrow().clone();
+            let view = self.context.view();
             let Some(node) = view.node_of(&store).filter(|node| !view.shares_store(node)) else { return true };
             match comparison.run(&Keeper { records: self, node }).await {
                 Ok(()) => return true,
@@ -205,7 +205,7 @@ impl ReplicatedRecords {
         after: &[u8],
         keepers: &Keepers,
     ) -> Result<Option<Bytes>, CompareError> {
-        let view = self.view.borrow().clone();
+        let view = self.context.view();
         let is_keeper = |mine: &&Member| keepers.contains_key(&mine.hash);
         // A node of an older release would send the copies back at its next handover.
         let are_all_new = view.others().all(|node| node.info.has(Capability::ComparesRows));
@@ -235,13 +235,14 @@ impl ReplicatedRecords {
         if !to.info.has(Capability::ComparesRows) {
             for page in records.chunks(PAGE) {
                 let bodies = page.iter().map(|record| Body::StoreShared(StoreShared { record: Some(record.clone()) }));
-                try_join_all(bodies.map(|body| self.links.ask(&to.run, body, PAGE_TIMEOUT))).await?;
+                try_join_all(bodies.map(|body| self.context.links.ask(&to.run, body, PAGE_TIMEOUT))).await?;
             }
             return Ok(kept);
         }
         for batch in batches(records.into_iter().map(Row::Replicated)) {
             let rows = batch.into_iter().map(|row| proto::Row { row: Some(row) }).collect();
-            match self.links.ask(&to.run, Body::CopyRows(CopyRows { rows, is_complete: false }), PAGE_TIMEOUT).await? {
+            let body = Body::CopyRows(CopyRows { rows, is_complete: false });
+            match self.context.links.ask(&to.run, body, PAGE_TIMEOUT).await? {
                 reply::Body::RowsCopied(copied) => kept.extend(copied.kept.into_iter().filter_map(|row| row.row)),
                 _ => return Err(AskError::Failed("unexpected reply".to_owned())),
             }
@@ -270,7 +271,7 @@ impl Other for Keeper<'_> {
         if !self.node.info.has(Capability::ComparesRows) {
             return Ok(None);
         }
-        Ok(Some(ask_node(&self.records.links, &self.node.run, request, PAGE_TIMEOUT).await?))
+        Ok(Some(ask_node(&self.records.context.links, &self.node.run, request, PAGE_TIMEOUT).await?))
     }
 
     fn keeps(&self, key: &[u8]) -> bool {

@@ -22,16 +22,16 @@ impl ReplicatedRecords {
     }
 
     pub(super) async fn nodes_listed(&self, kind: &str, tag: &str) -> Vec<NodeRun> {
-        if self.view.borrow().other_stores().next().is_none() {
+        if self.context.view.borrow().other_stores().next().is_none() {
             return Vec::new();
         }
-        self.index.nodes_with(Topic::Tags, hash(&tag_prefix(kind, tag))).await
+        self.context.index.nodes_with(Topic::Tags, hash(&tag_prefix(kind, tag))).await
     }
 
     /// Reads the tags of the store into the index, now and at each [`INTERVAL`].
     pub(crate) async fn list_tags(&self) {
         if self.is_store_shared() {
-            return self.index.set_loaded(Topic::Tags);
+            return self.context.index.set_loaded(Topic::Tags);
         }
         let mut backoff = Backoff::new(RETRY, INTERVAL);
         loop {
@@ -47,7 +47,7 @@ impl ReplicatedRecords {
     }
 
     async fn read_tags(&self) -> Result<(), StoreError> {
-        let index = &self.index;
+        let index = &self.context.index;
         let begun = index.stamp();
         let mut after = None;
         while let Some(page) = self.records.next_page(TAG_PREFIX.as_bytes(), &mut after, PAGE).await? {
@@ -59,7 +59,7 @@ impl ReplicatedRecords {
     }
 
     pub(super) fn is_store_shared(&self) -> bool {
-        self.view.borrow().is_store_shared()
+        self.context.view.borrow().is_store_shared()
     }
 }
 

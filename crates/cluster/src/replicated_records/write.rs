@@ -56,7 +56,8 @@ impl ReplicatedRecords {
         self.check_room(offered).await?;
         let (record, rules) = (self.merge(offered).await?, Rules::of(&offered.kind));
         if rules.reach == Reach::Copied {
-            self.copy_queues.add(|| Row::Replicated(record.clone()), from.filter(|_| record == *offered), time::now());
+            let except = from.filter(|_| record == *offered);
+            self.context.copy_queues.add(|| Row::Replicated(record.clone()), except, time::now());
         }
         if rules.home == Home::AllNodes {
             self.announce(record).await;
@@ -66,10 +67,10 @@ impl ReplicatedRecords {
             // This confirms that this node is listed for the tag.
             self.nodes_listed(&record.kind, &record.tag).await;
         }
-        let view = self.view.borrow().clone();
+        let view = self.context.view();
         let owners = view.owners_without(hash(&record.kind, &record.id), gone);
         let body = Body::StoreShared(StoreShared { record: Some(record) });
-        let mut answers = self.links.ask_each(elsewhere(&view, owners), &body, NODE_TIMEOUT);
+        let mut answers = self.context.links.ask_each(elsewhere(&view, owners), &body, NODE_TIMEOUT);
         let mut all = true;
         while let Some((owner, answer)) = answers.next().await {
             if let Err(error) = answer {
@@ -79,7 +80,7 @@ impl ReplicatedRecords {
                         "cannot replicate a record to an owner node; this node keeps its copy"
                     );
                 }
-                all &= self.links.is_silent(&owner);
+                all &= self.context.links.is_silent(&owner);
             }
         }
         Ok(all)
@@ -88,9 +89,9 @@ impl ReplicatedRecords {
     /// Passes a record that this node has stored to the stores and observers of all live nodes that answer.
     pub async fn announce(&self, record: SharedRecord) {
         self.tell_observer(&record);
-        let view = self.view.borrow().clone();
+        let view = self.context.view();
         let body = Body::StoreShared(StoreShared { record: Some(record) });
-        self.links.ask_each(view.others(), &body, NODE_TIMEOUT).count().await;
+        self.context.links.ask_each(view.others(), &body, NODE_TIMEOUT).count().await;
     }
 
     /// Stores a record that another node sends.
@@ -123,7 +124,7 @@ impl ReplicatedRecords {
         let key = row(&offered.kind, &offered.id);
         self.filter.note(offered);
         if self.blocks.note(offered) {
-            self.copy_queues.add(|| Row::Replicated(offered.clone()), None, time::now());
+            self.context.copy_queues.add(|| Row::Replicated(offered.clone()), None, time::now());
         }
         let (stored, blank) = tokio::try_join!(self.records.get(&key, time::now()), self.if_erased(offered))?;
         let (mut stored, offered) = (stored, blank.as_ref().unwrap_or(offered));
@@ -141,7 +142,7 @@ impl ReplicatedRecords {
             writes.extend(tag_key(&record).map(|key| Write::Put { key, record: Record::until(Bytes::new(), expires) }));
             if self.records.apply(writes, time::now()).await? == Applied::Done {
                 if !record.tag.is_empty() && !self.is_store_shared() {
-                    self.index.insert_now(Topic::Tags, tags::hash(&tag_prefix(&record.kind, &record.tag)));
+                    self.context.index.insert_now(Topic::Tags, tags::hash(&tag_prefix(&record.kind, &record.tag)));
                 }
                 return Ok(record);
             }

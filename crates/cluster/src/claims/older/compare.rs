@@ -32,7 +32,7 @@ impl Claims {
         let fingerprints: Vec<_> = rows.iter().map(fingerprint).collect();
         let request = BindingsCompare { after, until: until.unwrap_or_default(), fingerprints: fingerprints.clone() };
         let reply::Body::BindingsCompared(BindingsCompared { until, bindings, unknown }) =
-            self.inner.links.ask(upstream, Body::BindingsCompare(request), PAGE_TIMEOUT).await?
+            self.inner.context.links.ask(upstream, Body::BindingsCompare(request), PAGE_TIMEOUT).await?
         else {
             return Err(AskError::Failed("unexpected reply".to_owned()).into());
         };

@@ -84,7 +84,7 @@ impl Claims {
         for row in &rows {
             for owner in view.owners(row.principal.hash()).filter(|owner| is_older(view, owner)) {
                 let body = Body::Bound(bound(&row.principal, &row.binding));
-                offers.push(self.inner.links.ask(&owner.run, body, PAGE_TIMEOUT));
+                offers.push(self.inner.context.links.ask(&owner.run, body, PAGE_TIMEOUT));
             }
         }
         // A node with an older view does not know yet that it is an owner node, and stores nothing.
