@@ -93,20 +93,11 @@ impl FederationClient for Federation {
         let inner = self.inner.clone();
         let cluster = self.cluster(cluster);
         async move {
-            let cluster = match cluster {
-                Ok(cluster) => cluster,
-                Err(refused) => return (Vec::new(), Some(AskError::Refused(refused))),
-            };
             let mut answers = Vec::with_capacity(blobs.len());
-            let side = match SideChannel::of(&inner, &cluster, Traffic::Offers) {
-                Ok(side) => side,
-                Err(status) => return (answers, Some(status.into())),
+            let offered = match cluster {
+                Ok(cluster) => offload(&inner, &cluster, blobs, within, &mut answers).await,
+                Err(refused) => Err(refused.into()),
             };
-            let offered = offload(&inner, &side, blobs, within, &mut answers).await;
-            // Each node refuses and fails for itself: at the cluster's address, another one may accept the blobs.
-            if offered.is_err() || answers.iter().any(is_of_node) {
-                cluster.disconnect(&side);
-            }
             (answers, offered.err())
         }
         .boxed()
@@ -184,12 +175,13 @@ impl Federation {
 
 /// Offers blobs to a federated cluster, and adds its answers to `answers` in the order of the blobs.
 async fn offload(
-    inner: &Inner,
-    side: &SideChannel,
+    inner: &Arc<Inner>,
+    cluster: &FederatedCluster,
     blobs: Vec<MailMoving>,
     within: Duration,
     answers: &mut Vec<MailMoved>,
 ) -> Result<(), AskError> {
+    let side = SideChannel::of(inner, cluster, Traffic::Offers)?;
     let offered = blobs.len();
     let hello = OffloadPart { hello: Some(inner.hello()), blob: None };
     let parts = blobs.into_iter().map(|blob| OffloadPart { hello: None, blob: Some(blob) });
@@ -206,7 +198,12 @@ async fn offload(
         }
         Ok(())
     };
-    side.progress.watch(within, TRANSFER_LIMIT, offering).await?
+    let result = side.progress.watch(within, TRANSFER_LIMIT, offering).await.unwrap_or_else(|why| Err(why.into()));
+    // Each node refuses and fails for itself: at the cluster's address, another one may accept the blobs.
+    if result.is_err() || answers.iter().any(is_of_node) {
+        cluster.disconnect(&side);
+    }
+    result
 }
 
 /// Whether a blob was refused because of the node that answered, and not because of the blob.

@@ -109,23 +109,18 @@ impl FederatedCluster {
         changes: Arc<watch::Sender<()>>,
         metrics: Arc<Metrics>,
     ) -> Self {
-        let ending = CancellationToken::new();
-        let ended = CancellationToken::new();
         let state = Mutex::new(State { since: time::now(), down_since: time::monotonic(), ..State::default() });
-        let trust = Mutex::default();
-        let pending_requests = PendingRequests::default();
-        let (pulls, needed) = (Pulls::default(), Notify::new());
         let this = Self {
             name,
             url,
             route: OnceLock::new(),
             keys: Mutex::default(),
-            needed,
-            ending,
-            ended,
-            trust,
-            pending_requests,
-            pulls,
+            needed: Notify::new(),
+            ending: CancellationToken::new(),
+            ended: CancellationToken::new(),
+            trust: Mutex::default(),
+            pending_requests: PendingRequests::default(),
+            pulls: Pulls::default(),
             added,
             state,
             changes,

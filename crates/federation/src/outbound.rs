@@ -120,9 +120,8 @@ impl RetryPace {
 
 /// Waits before the next attempt. A change of certificate files ends the wait, because it may have fixed the cause.
 async fn wait_to_retry(backoff: &mut Backoff, files: &mut Changes) {
-    let delay = backoff.next(rand::random());
     tokio::select! {
-        () = sleep(delay) => {}
+        () = backoff.wait() => {}
         () = files.next() => backoff.reset(),
     }
 }

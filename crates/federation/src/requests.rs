@@ -156,20 +156,16 @@ async fn locate_peer(inner: Arc<Inner>, caller: Caller, ask: u64, locate: Locate
     let Some(principal) = convert::principal_from(locate.principal.as_ref()) else { return };
     inner.metrics.federation.lookups_answered.inc();
     let presence = &inner.cluster.presence;
-    let located = match presence.session(&principal) {
-        Some((_, liveness)) => Ok(Some(liveness)),
-        None => match presence.locate(&principal).await {
-            Located::At { liveness, .. } => Ok(Some(liveness)),
-            Located::Absent | Located::Lost(_) => Ok(None),
-            Located::Unreachable => Err("a node is silent".to_owned()),
-        },
+    let located = |standing: proto::Standing| {
+        reply::Body::Located(proto::Located { standing: standing.into(), ..proto::Located::default() })
     };
-    let body = match located {
-        Ok(liveness) => {
-            let standing = liveness.map_or(proto::Standing::Unspecified, convert::liveness).into();
-            reply::Body::Located(proto::Located { standing, ..proto::Located::default() })
-        }
-        Err(why) => reply::Body::Failed(why),
+    let body = match presence.session(&principal) {
+        Some((_, liveness)) => located(convert::liveness(liveness)),
+        None => match presence.locate(&principal).await {
+            Located::At { liveness, .. } => located(convert::liveness(liveness)),
+            Located::Absent | Located::Lost(_) => located(proto::Standing::Unspecified),
+            Located::Unreachable => reply::Body::Failed("a node is silent".to_owned()),
+        },
     };
     inner.inbound.reply(caller, ask, body);
 }

@@ -18,7 +18,7 @@ use super::auth::Side;
 use super::connection::{CONNECTION_WINDOW, STREAM_WINDOW};
 use super::flow_control::{Window, remote_half};
 use super::identity::Names;
-use super::progress::{Progress, TIMEOUTS_PER_ANSWER};
+use super::progress::TIMEOUTS_PER_ANSWER;
 use super::proto::federation_server::{Federation, FederationServer};
 use super::proto::{Batch, CircuitCall, Hello, OffloadPart, PullRequest};
 use super::queue::Queue;
@@ -28,7 +28,7 @@ use super::{Inner, offload, requests};
 use waystation_cluster::links::accept;
 use waystation_cluster::links::circuits::{PART_LIMIT, PARTS};
 use waystation_cluster::links::response_permit::{WithPermits, until_sent};
-use waystation_cluster::links::stream::{NodeStream, Origin};
+use waystation_cluster::links::stream::NodeStream;
 use waystation_cluster::proto::{CircuitPart, PullPage, circuit_part::Part};
 use waystation_cluster::quota::{CallingRelay, Permit, Permits, Tenant};
 use waystation_config::FederationAuth;
@@ -147,7 +147,7 @@ impl Federation for Service {
         inner.called().iter().filter(|cluster| !cluster.is_up()).for_each(|cluster| cluster.needed.notify_one());
         let (hello, CallingRelay(tenant, _)) = self.admit(hello, &requester, false).await?;
         // A WebSocket usually comes through a proxy, whose own congestion control then governs the line.
-        let spread_pages = requester.is_tunnelled || inner.lacks_bbr.load(Ordering::Relaxed);
+        let spread_pages = requester.transport.is_tunnelled || inner.lacks_bbr.load(Ordering::Relaxed);
         let greeting = Hello { spread_pages, ..inner.link_hello() };
         let greeting = stream::iter([Batch { hello: Some(greeting), frames: Vec::new() }]);
         if inner.is_own(&hello) {
@@ -168,7 +168,7 @@ impl Federation for Service {
         inner.metrics.federation.callers.inc();
         let caller = link.caller.0;
         tracing::info!(caller, relay = hello.relay_id, region = hello.region, "a node of another cluster connected");
-        inner.supervisor.spawn_quiet(requests::read(inner.clone(), link, queue, hello, requester.transport(), batches));
+        inner.supervisor.spawn_quiet(requests::read(inner.clone(), link, queue, hello, requester.transport, batches));
         Ok(Response::new(greeting.chain(outgoing).map(Ok).boxed()))
     }
 
@@ -211,7 +211,7 @@ impl Federation for Service {
         let (hello, CallingRelay(tenant, _)) = self.admit(hello, &requester, true).await?;
         let permit = self.permit("offers", &self.inner.inbound.offers, &tenant)?;
         requester.admission.admit(OFFER_LIMIT, &self.inner.inbound.reading, &tenant);
-        Ok(Response::new(offload::answer(&self.inner, permit, hello, requester.transport(), parts)))
+        Ok(Response::new(offload::answer(&self.inner, permit, hello, requester.transport, parts)))
     }
 
     type CircuitStream = BoxStream<'static, Result<CircuitPart, Status>>;
@@ -234,7 +234,7 @@ impl Federation for Service {
         let outgoing = window.0.outgoing(parts).map(Ok).boxed();
         let incoming = calls.map(|call| Ok(call?.part.unwrap_or_default()));
         let inner = self.inner.clone();
-        let invalidated = async move { drop(inner.dismissed(&hello, &requester.origin.shown).await) };
+        let invalidated = async move { drop(inner.dismissed(&hello, &requester.transport.origin.shown).await) };
         // Data that is still to be sent after a circuit has ended counts for its caller too, so the response keeps the
         // permit.
         let permit = Arc::new((of_relay, of_tenant));
@@ -248,7 +248,8 @@ impl Service {
     /// Waits for the first message of a call.
     async fn first<T>(&self, requester: &Requester, messages: &mut Streaming<T>) -> Result<Option<T>, Status> {
         let timeout = self.inner.bulk_timeout();
-        let first = requester.progress.watch(timeout, timeout * TIMEOUTS_PER_ANSWER, messages.message()).await;
+        let first =
+            requester.transport.progress.watch(timeout, timeout * TIMEOUTS_PER_ANSWER, messages.message()).await;
         first.map_err(|_| Status::deadline_exceeded("no hello in time"))?
     }
 
@@ -260,13 +261,14 @@ impl Service {
         beside_link: bool,
     ) -> Result<(Hello, CallingRelay), Status> {
         let hello = hello.ok_or_else(|| Status::invalid_argument("no hello"))?;
+        let origin = &requester.transport.origin;
         // This comes first, so that a stranger's key is not trusted on first use. An own node only gets a hello.
         if self.inner.check_hello(&hello).is_ok() && (beside_link || !self.inner.is_own(&hello)) {
-            self.inner.check_listed(&hello, &requester.origin.shown, beside_link)?;
+            self.inner.check_listed(&hello, &origin.shown, beside_link)?;
         }
-        let admitted = self.inner.admit(Side::Called, &hello, &requester.origin.shown, beside_link).await;
+        let admitted = self.inner.admit(Side::Called, &hello, &origin.shown, beside_link).await;
         let relay = admitted.map_err(|rejected| Status::permission_denied(rejected.detail))?;
-        let tenant = self.inner.settings.auth.tenant(requester.origin.address, &requester.origin.shown);
+        let tenant = self.inner.settings.auth.tenant(origin.address, &origin.shown);
         Ok((hello, CallingRelay(tenant, relay)))
     }
 
@@ -284,22 +286,15 @@ impl Service {
 
 /// The sender of a request.
 struct Requester {
-    origin: Origin,
-    progress: Progress,
-    is_tunnelled: bool,
+    transport: TransportInfo,
     admission: Admission,
 }
 
 impl Requester {
     fn of<T>(request: Request<T>) -> (Self, T) {
-        let TransportInfo { origin, progress, is_tunnelled } =
-            request.extensions().get::<TransportInfo>().cloned().unwrap_or_default();
+        let transport = request.extensions().get::<TransportInfo>().cloned().unwrap_or_default();
         let admission = request.extensions().get::<Admission>().cloned().unwrap_or_default();
-        (Self { origin, progress, is_tunnelled, admission }, request.into_inner())
-    }
-
-    fn transport(self) -> TransportInfo {
-        TransportInfo { origin: self.origin, progress: self.progress, is_tunnelled: self.is_tunnelled }
+        (Self { transport, admission }, request.into_inner())
     }
 }
 
