@@ -51,7 +51,6 @@ pub struct MessageId {
     pub sequence: u64,
 }
 
-/// Writes the id as the JavaScript library does.
 impl MessageId {
     /// Returns the first id of a new stream. The zeros at the stream's end tell a recipient that its sequence begins at
     /// a multiple of 1,000, so that the recipient notices if the first messages are missing.
@@ -63,6 +62,7 @@ impl MessageId {
     }
 }
 
+/// Writes the id as the JavaScript library does.
 impl fmt::Display for MessageId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}", hex::encode(self.stream), self.sequence)
