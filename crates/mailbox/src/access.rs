@@ -21,7 +21,7 @@ use super::delivery::Delivery;
 use super::nodes::{Nodes, Remote};
 use super::parts::Parts;
 use super::refusal::{AccessRefusal, HandshakeRefusal};
-use super::session::{Channel, Identity, MailboxKind, Registry, SHARDS, Session, handshake_ack};
+use super::session::{Channel, Identity, MailboxKind, Registry, Session, handshake_ack};
 use waystation_cluster::claims::Proof;
 use waystation_cluster::index::Topic;
 use waystation_cluster::links::{AskError, LinkRefused};
@@ -261,11 +261,7 @@ impl AccessControl {
     /// Makes all sessions ask a federated cluster for its consent again, because it may have bound their names while
     /// its link was down.
     pub fn forget_consents_of(&self, cluster: &ClusterName) {
-        self.all_sessions().for_each(|session| session.forget_consent_of(cluster));
-    }
-
-    fn all_sessions(&self) -> impl Iterator<Item = Arc<Session>> {
-        (0..SHARDS).flat_map(|shard| self.sessions.in_shard(shard))
+        self.sessions.all().for_each(|session| session.forget_consent_of(cluster));
     }
 
     /// Asks a federated cluster that does not copy its bindings here which names it owns, and denies access to sessions
@@ -274,7 +270,7 @@ impl AccessControl {
         if self.context.cluster.copies.has_copied(cluster).await {
             return Ok(());
         }
-        let sessions: Vec<_> = self.all_sessions().filter(|session| session.who.key.is_none()).collect();
+        let sessions: Vec<_> = self.sessions.all().filter(|session| session.who.key.is_none()).collect();
         for some in sessions.chunks(NAMES / 2) {
             let names: Vec<_> = some.iter().flat_map(|session| names(&session.who)).collect();
             let owners = match self.context.cluster.federation.owners_at(cluster, &names).await {

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::refusal::BlobRefusal;
 use waystation_cluster::Cluster;
-use waystation_cluster::federation_api::FederationClient;
+use waystation_cluster::federation_api::{ClusterName, FederationClient};
 use waystation_config::{Config, Limits, MailboxConfig, Service};
 use waystation_crypto::noise::MAX_FRAME_BYTES;
 use waystation_domain::clock::Millis;
@@ -156,6 +156,11 @@ impl Context {
     /// Client for federated clusters; `None` without federation.
     pub fn federation(&self) -> Option<Arc<dyn FederationClient>> {
         self.cluster.federation.client.get()
+    }
+
+    /// All federated clusters, whether their link is up or not.
+    pub fn all_clusters(&self) -> Vec<ClusterName> {
+        self.federation().map(|federation| federation.all_clusters()).unwrap_or_default()
     }
 
     /// Runs a named loop until the node stops.

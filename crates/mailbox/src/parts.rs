@@ -33,14 +33,21 @@ impl Parts {
     pub fn new(context: Context, blobs: &Arc<dyn Mailboxes>, records: &Arc<dyn Records>) -> Self {
         let context = Arc::new(context);
         let sessions = Arc::new(Registry::new());
-        let store = LocalStore::new(&context, blobs, records);
-        let nodes = Nodes::new(&context, &sessions, &store);
-        let purges = Purges::new(&context, &store, records.clone(), &nodes);
-        let acks = Acks::new(&context, &store, &nodes, &purges);
-        let delivery = Delivery::new(&context, &sessions, &store, &nodes, &purges, &acks);
-        let senders = Senders::new(&context, &store);
-        let refused = RefusedSenders::new(&context, &store, &senders, &nodes);
-        let attachments = Attachments::new(&context, &store, &nodes, &purges, &acks);
+        let store = LocalStore::new(context.clone(), blobs.clone(), records.clone());
+        let nodes = Nodes::new(context.clone(), sessions.clone(), store.clone());
+        let purges = Purges::new(context.clone(), store.clone(), nodes.clone());
+        let acks = Acks::new(context.clone(), store.clone(), nodes.clone(), purges.clone());
+        let delivery = Delivery::new(
+            context.clone(),
+            sessions.clone(),
+            store.clone(),
+            nodes.clone(),
+            purges.clone(),
+            acks.clone(),
+        );
+        let senders = Senders::new(context.clone(), store.clone());
+        let refused = RefusedSenders::new(context.clone(), store.clone(), senders.clone(), nodes.clone());
+        let attachments = Attachments::new(context.clone(), store.clone(), nodes.clone(), purges.clone(), acks.clone());
         Self { context, sessions, store, senders, nodes, purges, acks, refused, attachments, delivery }
     }
 }

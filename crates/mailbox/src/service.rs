@@ -94,9 +94,10 @@ impl MailboxService {
         let context = parts.context.clone();
         let access = AccessControl::new(&parts);
         let push = WebPush::new(config, &parts);
-        let connections = Connections::new(&parts, &access, push.clone(), admission, noise, config.noise.required);
-        let offload = Offload::new(&config.federation, records, &parts, gossiped);
-        let server = Server::new(&parts, &access, &offload);
+        let connections =
+            Connections::new(&parts, access.clone(), push.clone(), admission, noise, config.noise.required);
+        let offload = Offload::new(&config.federation, &parts, gossiped);
+        let server = Server::new(&parts, access.clone(), offload.clone());
         let largest = LargestScan::new(&context, store.clone(), |_| Duration::from_secs(60));
         let totals = LargestScan::new(&context, store, |took| took * 20);
         Self { inner: Arc::new(Inner { context, parts, access, connections, push, offload, server, largest, totals }) }
@@ -365,7 +366,7 @@ impl MailboxService {
     /// Closes a session; false if no session has this number.
     #[must_use]
     pub fn disconnect(&self, number: u64, cut: bool) -> bool {
-        let mut all = (0..SHARDS).flat_map(|shard| self.inner.parts.sessions.in_shard(shard));
+        let mut all = self.inner.parts.sessions.all();
         let Some(session) = all.find(|session| session.number == number) else { return false };
         session_info::disconnect(&session.channel.outbox, cut);
         true

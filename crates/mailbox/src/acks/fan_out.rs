@@ -9,12 +9,12 @@ use tokio::time::Instant;
 
 use waystation_domain::ids::{NodeRun, StoreId};
 
-/// Time limit of the retries, and the pause between them.
-#[derive(Debug, Clone, Copy)]
-pub struct RetryPolicy {
-    pub timeout: Duration,
-    pub pause: Duration,
-}
+/// Time limit of the retries. It outlasts the removal of a killed node from the view, and the time that a restarted
+/// node needs for its links on a busy machine.
+pub const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Pause between two retries.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Time for which an unresponsive node is asked only once in each fan-out, unless it answers.
 const UNRESPONSIVE_TTL: Duration = Duration::from_secs(300);
@@ -40,15 +40,12 @@ impl Unresponsive {
     pub fn keep(&self, is_live: impl Fn(&NodeRun) -> bool) {
         self.0.lock().retain(|run, _| is_live(run));
     }
-}
 
-impl RetryPolicy {
     /// Asks each of these stores, at the node that comes with it, until it answers. A store without a live node is not
     /// asked again. Another node of it is asked anew, and so is a restarted one, because it is another run.
     pub async fn ask_all<'a, A>(
-        self,
+        &self,
         others: impl Fn() -> Vec<(StoreId, NodeRun)>,
-        unresponsive: &Unresponsive,
         ask: impl Fn(NodeRun) -> BoxFuture<'a, Option<A>>,
     ) -> Vec<(StoreId, A)> {
         let mut answered = Vec::new();
@@ -60,22 +57,22 @@ impl RetryPolicy {
             for ((store, run), answer) in asked.into_iter().zip(answers) {
                 match answer {
                     Some(answer) => {
-                        unresponsive.remove(&run);
+                        self.remove(&run);
                         answered.push((store, answer));
                     }
                     None => left.push(store),
                 }
             }
             asked = others();
-            asked.retain(|(store, run)| left.contains(store) && !unresponsive.contains(run));
+            asked.retain(|(store, run)| left.contains(store) && !self.contains(run));
             if asked.is_empty() {
                 break;
             }
-            if begun.elapsed() >= self.timeout {
-                asked.iter().for_each(|(_, run)| unresponsive.add(run));
+            if begun.elapsed() >= RETRY_TIMEOUT {
+                asked.iter().for_each(|(_, run)| self.add(run));
                 break;
             }
-            tokio::time::sleep(self.pause).await;
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
         answered
     }
@@ -86,7 +83,6 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
-    use crate::acks::tombstones::RETRY;
     use waystation_domain::ids::Generation;
 
     fn run(node: &str, generation: u64) -> NodeRun {
@@ -102,7 +98,7 @@ mod tests {
     async fn ask(unresponsive: &Unresponsive, nodes: &[(&NodeRun, usize)]) -> (Vec<usize>, Vec<NodeRun>) {
         let counts = Mutex::new(vec![0; nodes.len()]);
         let others = || nodes.iter().map(|(run, _)| with_own_store(run)).collect();
-        let answered = RETRY.ask_all(others, unresponsive, |run| {
+        let answered = unresponsive.ask_all(others, |run| {
             let at = nodes.iter().position(|(node, _)| **node == run).unwrap();
             counts.lock()[at] += 1;
             let answers = counts.lock()[at] > nodes[at].1;
@@ -117,7 +113,7 @@ mod tests {
         let (a, b) = (run("a", 1), run("b", 1));
         let begun = Instant::now();
         assert_eq!(ask(&Unresponsive::default(), &[(&a, 0), (&b, 20)]).await, (vec![1, 21], vec![a, b]));
-        assert_eq!(begun.elapsed(), 20 * RETRY.pause);
+        assert_eq!(begun.elapsed(), 20 * RETRY_PAUSE);
     }
 
     #[tokio::test(start_paused = true)]
@@ -125,7 +121,7 @@ mod tests {
         let (unresponsive, a) = (Unresponsive::default(), run("a", 1));
         let begun = Instant::now();
         assert_eq!(ask(&unresponsive, &[(&a, usize::MAX)]).await.1, []);
-        assert_eq!(begun.elapsed(), RETRY.timeout);
+        assert_eq!(begun.elapsed(), RETRY_TIMEOUT);
         assert_eq!(ask(&unresponsive, &[(&a, usize::MAX)]).await, (vec![1], vec![]));
         assert_eq!(ask(&unresponsive, &[(&a, 0)]).await, (vec![1], vec![a.clone()]));
         assert_eq!(ask(&unresponsive, &[(&a, 3)]).await, (vec![4], vec![a]));
@@ -141,7 +137,7 @@ mod tests {
             _ => Vec::new(),
         };
         let unresponsive = Unresponsive::default();
-        let answered = RETRY.ask_all(others, &unresponsive, |run| {
+        let answered = unresponsive.ask_all(others, |run| {
             asked.lock().push(run);
             async { None::<()> }.boxed()
         });
@@ -157,7 +153,7 @@ mod tests {
             *dead.lock() = true;
             async move { (asked == run("b", 1)).then_some(()) }.boxed()
         };
-        assert_eq!(RETRY.ask_all(others, &Unresponsive::default(), ask).await, [(store.clone(), ())]);
+        assert_eq!(Unresponsive::default().ask_all(others, ask).await, [(store.clone(), ())]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -13,11 +13,11 @@ use tokio::time::Instant;
 use super::Acks;
 use crate::ClusterName;
 use crate::local_store::Target;
-use crate::nodes::{ack, ack_result, convert};
+use crate::nodes::{Ack, ack_result, convert, unexpected_reply};
 use crate::session::Receipts;
 use waystation_cluster::index::Topic;
 use waystation_cluster::links::{AskError, LinkRefused};
-use waystation_cluster::proto::{MailAuthor, MailKnown, frame::Body, reply};
+use waystation_cluster::proto::{frame::Body, reply};
 use waystation_domain::mailbox::{MailboxKey, MessageKey};
 use waystation_store::{ForwardingEntry, MAX_MESSAGES, StoreError};
 
@@ -33,17 +33,12 @@ type AckedMessage = (MailboxKey, MessageKey);
 impl Acks {
     /// Forwards the acknowledgment of a moved blob to the cluster or node that stores it. The acknowledgment is already
     /// durable here.
-    pub(super) fn forward(
-        self: &Arc<Self>,
-        (mailbox, message): AckedMessage,
-        destination: Bytes,
-        receipts: Receipts,
-        author: Option<MailAuthor>,
-    ) {
-        let this = self.clone();
+    pub(super) fn forward(self: &Arc<Self>, ack: Ack<'_>, destination: Bytes) {
+        let Ack { mailbox, message, receipts, author } = ack;
+        let (this, author) = (self.clone(), author.cloned());
         // If this fails, the next exchange repeats it.
         self.context.until_stopped(async move {
-            if this.forward_one(&destination, (mailbox, message), receipts, author.as_ref()).await.is_ok()
+            if this.forward_one(&destination, Ack { mailbox, message, receipts, author: author.as_ref() }).await.is_ok()
                 && let Err(error) = this.end_forwarding(vec![(mailbox, message)]).await
             {
                 this.context.store_failed("forward", &error);
@@ -116,13 +111,16 @@ impl Acks {
         messages: impl Iterator<Item = AckedMessage>,
     ) -> (Vec<AckedMessage>, bool) {
         let mut confirmed = Vec::new();
-        for message in messages {
-            let forwarded = match self.author_of(message.0, message.1).await {
-                Ok(author) => self.forward_one(destination, message, Receipts::None, author.as_ref()).await,
+        for (mailbox, message) in messages {
+            let forwarded = match self.author_of(mailbox, message).await {
+                Ok(author) => {
+                    let ack = Ack { mailbox, message, receipts: Receipts::None, author: author.as_ref() };
+                    self.forward_one(destination, ack).await
+                }
                 Err(error) => Err(AskError::Failed(error.to_string())),
             };
             match forwarded {
-                Ok(()) => confirmed.push(message),
+                Ok(()) => confirmed.push((mailbox, message)),
                 Err(error) if error.is_silence() => return (confirmed, true),
                 // The error concerns this message only.
                 Err(error) => tracing::debug!(%error, "could not forward acknowledgment of a moved blob; will retry"),
@@ -131,23 +129,17 @@ impl Acks {
         (confirmed, false)
     }
 
-    async fn forward_one(
-        &self,
-        destination: &Bytes,
-        (mailbox, message): AckedMessage,
-        receipts: Receipts,
-        author: Option<&MailAuthor>,
-    ) -> Result<(), AskError> {
+    async fn forward_one(&self, destination: &Bytes, ack: Ack<'_>) -> Result<(), AskError> {
         let failed = |error: StoreError| AskError::Failed(error.to_string());
         // The author had no right to the mailbox, so the other store must keep the blob for the key that owns the name.
-        if self.is_void(author).await.map_err(failed)? {
+        if self.is_void(ack.author).await.map_err(failed)? {
             return Ok(());
         }
         match Target::cluster_in(destination) {
-            Some(cluster) => ack_result(self.ask(&cluster, ack(mailbox, message, receipts, author)).await).map(drop),
+            Some(cluster) => ack_result(self.ask(&cluster, ack.request()).await).map(drop),
             // The blob is on another node of this cluster. If no live node knew the message, that one may be away.
             None => {
-                let confirmed = self.nodes.acknowledge_in_cluster(mailbox, message, receipts, author).await;
+                let confirmed = self.nodes.acknowledge_in_cluster(ack).await;
                 let is_away = !confirmed.result.is_known()
                     && !self.unconfirmed_stores(&confirmed).await.map_err(failed)?.is_empty();
                 confirmed.by_all(&self.nodes.other_stores())?;
@@ -170,13 +162,12 @@ impl Acks {
             }
             return Ok(self.look_up_elsewhere(mailbox, &messages).await.acknowledged.into_iter().collect());
         };
-        let known = MailKnown { mailbox: convert::mailbox(&mailbox), messages: convert::messages(&messages) };
-        match self.ask(&cluster, Body::MailKnown(known)).await? {
+        match self.ask(&cluster, convert::known_request(mailbox, &messages)).await? {
             reply::Body::MailDone(known) => {
                 let acked = convert::messages_from(&known.messages);
                 Ok(acked.into_iter().filter(|message| messages.contains(message)).collect())
             }
-            _ => Err(AskError::Failed("it says something else".to_owned())),
+            _ => Err(unexpected_reply()),
         }
     }
 
@@ -204,6 +195,7 @@ mod tests {
     use crate::context::tests::{bind, context};
     use crate::parts::Parts;
     use crate::purges::Subject;
+    use waystation_cluster::proto::MailAuthor;
     use waystation_domain::mailbox::{Quota, SenderKey};
     use waystation_domain::principal::Principal;
     use waystation_store::{ForwardedBlob, Mailboxes, MemoryMailboxes, MemoryRecords, NewBlob, Put, Records};
@@ -246,9 +238,10 @@ mod tests {
             let moved = vec![ForwardedBlob { mailbox, id, remote_id: id }];
             blobs.forward(moved, "elsewhere".into(), context.moment()).await.unwrap();
             let author = Some(MailAuthor { name: name.to_owned(), ..MailAuthor::default() });
+            let ack = Ack { mailbox, message, receipts: Receipts::None, author: author.as_ref() };
             match name {
                 "purged" => assert_eq!(purges.purge(Subject::Mailbox(mailbox), author).await, Ok(0)),
-                _ => assert!(acks.acknowledge(mailbox, message, Receipts::None, author.as_ref()).await.is_ok()),
+                _ => assert!(acks.acknowledge(ack).await.is_ok()),
             }
             let is_hidden = async || !acks.look_up_here(mailbox, vec![message]).await.unwrap().acknowledged.is_empty();
             assert!(is_hidden().await, "{name}");

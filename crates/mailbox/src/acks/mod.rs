@@ -16,7 +16,7 @@ use tokio::sync::RwLock;
 use super::author;
 use super::context::Context;
 use super::local_store::LocalStore;
-use super::nodes::{AckResult, Nodes};
+use super::nodes::{Ack, AckResult, Nodes};
 use super::purges::Purges;
 use super::session::Receipts;
 use waystation_cluster::proto::MailAuthor;
@@ -46,11 +46,7 @@ pub struct Acks {
 }
 
 impl Acks {
-    pub fn new(context: &Arc<Context>, store: &Arc<LocalStore>, nodes: &Arc<Nodes>, purges: &Arc<Purges>) -> Arc<Self> {
-        let context = context.clone();
-        let store = store.clone();
-        let nodes = nodes.clone();
-        let purges = purges.clone();
+    pub fn new(context: Arc<Context>, store: Arc<LocalStore>, nodes: Arc<Nodes>, purges: Arc<Purges>) -> Arc<Self> {
         let unresponsive = Unresponsive::default();
         let quota = TombstoneQuota::new(context.config.ttl);
         let before_pause = NodesBeforePause::new(&context.cluster);
@@ -73,13 +69,8 @@ impl Acks {
     }
 
     /// Deletes a message from this node's store, and sends receipts to its sender.
-    pub async fn acknowledge(
-        self: &Arc<Self>,
-        mailbox: MailboxKey,
-        message: MessageKey,
-        receipts: Receipts,
-        author: Option<&MailAuthor>,
-    ) -> Result<AckResult, StoreError> {
+    pub async fn acknowledge(self: &Arc<Self>, ack: Ack<'_>) -> Result<AckResult, StoreError> {
+        let Ack { mailbox, message, receipts, .. } = ack;
         match self.store.acknowledge(mailbox, message).await? {
             Some(Acked::Blob { delivered, receipt, .. }) => {
                 let receipt = [Some(receipt)];
@@ -98,8 +89,8 @@ impl Acks {
                 Ok(AckResult { deleted: 1, has_tombstone: true })
             }
             Some(Acked::Forwarded { destination }) => {
-                self.keep_author(mailbox, message, author).await?;
-                self.forward((mailbox, message), destination, receipts, author.cloned());
+                self.keep_author(ack).await?;
+                self.forward(ack, destination);
                 Ok(AckResult { deleted: 1, has_tombstone: false })
             }
             None => {

@@ -13,8 +13,7 @@ use futures::FutureExt;
 use tokio::sync::Mutex;
 
 use super::Acks;
-use super::fan_out::Unresponsive;
-use super::tombstones::RETRY;
+use super::fan_out::{RETRY_TIMEOUT, Unresponsive};
 use waystation_cluster::Cluster;
 use waystation_cluster::proto::{MailHolds, frame::Body};
 use waystation_cluster::view::{Member, View};
@@ -56,7 +55,8 @@ impl Acks {
     }
 
     /// Saves the current view. After a pause, it first waits until the nodes of the saved view have answered a ping,
-    /// for as long as [`RETRY`] allows or until this node stops. Returns the number of pauses that have been handled.
+    /// for as long as [`RETRY_TIMEOUT`] allows or until this node stops. Returns the number of pauses that have been
+    /// handled.
     pub(super) async fn update_nodes(&self) -> u64 {
         let (cluster, NodesBeforePause { view, waited, unresponsive }) = (&self.context.cluster, &self.before_pause);
         // This is read before the lock is taken, so that all tasks that wait for the lock share the next round.
@@ -66,7 +66,7 @@ impl Acks {
             let count = pauses(cluster);
             let nodes = || {
                 // A node that is missing for longer is gone, and so is one that was draining.
-                let may_return = cluster.pauses.since_last(time::monotonic()) < RETRY.timeout;
+                let may_return = cluster.pauses.since_last(time::monotonic()) < RETRY_TIMEOUT;
                 let run = |member: &Member| {
                     // A node may have been restarted since.
                     let run = self.nodes.node_of(&member.store);
@@ -76,7 +76,7 @@ impl Acks {
                 before.other_stores().filter_map(run).collect()
             };
             let ask = |run: NodeRun| async move { cluster.links.ask(&run, ping(), ANSWER_TIMEOUT).await.ok() }.boxed();
-            let round = RETRY.ask_all(nodes, unresponsive, ask);
+            let round = unresponsive.ask_all(nodes, ask);
             if self.context.supervisor.token().run_until_cancelled(round).await.is_some() {
                 waited.store(count, Ordering::Release);
             }

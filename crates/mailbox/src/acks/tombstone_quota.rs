@@ -52,10 +52,6 @@ impl Requester {
             None => Self::Anybody(session.address),
         }
     }
-
-    pub fn federation(tenant: &Tenant) -> Self {
-        Self::Cluster(*tenant)
-    }
 }
 
 pub struct TombstoneQuota {
@@ -163,10 +159,7 @@ mod tests {
     #[test]
     fn the_relays_of_a_cluster_share_a_quarter_of_the_quota() {
         let (quota, home) = (quota(), IpAddr::from([192, 0, 2, 1]));
-        assert_eq!(all_of(&quota, Requester::federation(&Tenant::at(home))), CLUSTER_QUOTA.get());
-        assert_eq!(
-            quota.check(MailboxKey::blobs("b"), Requester::federation(&Tenant::at([192, 0, 2, 2].into()))),
-            Ok(())
-        );
+        assert_eq!(all_of(&quota, Requester::Cluster(Tenant::at(home))), CLUSTER_QUOTA.get());
+        assert_eq!(quota.check(MailboxKey::blobs("b"), Requester::Cluster(Tenant::at([192, 0, 2, 2].into()))), Ok(()));
     }
 }

@@ -12,10 +12,9 @@ use prost::Message;
 use tokio::time::Instant;
 
 use super::Acks;
-use super::fan_out::RetryPolicy;
-use crate::nodes::{Remote, convert};
+use crate::nodes::{Ack, Remote, convert};
 use waystation_cluster::index::Topic;
-use waystation_cluster::proto::{MailAuthor, MailDone, MailKnown, SharedRecord, frame::Body, reply};
+use waystation_cluster::proto::{MailAuthor, MailDone, SharedRecord, reply};
 use waystation_cluster::purges::Subject;
 use waystation_cluster::replicated_records::SharedKind;
 use waystation_cluster::stall::Stalled;
@@ -23,10 +22,6 @@ use waystation_domain::ids::{NodeRun, StoreId};
 use waystation_domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
 use waystation_platform::time;
 use waystation_store::{MessageState, StoreError};
-
-/// Retry policy for look-ups. It outlasts the removal of a killed node from the view, and the time that a restarted
-/// node needs for its links on a busy machine.
-pub(super) const RETRY: RetryPolicy = RetryPolicy { timeout: Duration::from_secs(10), pause: RETRY_DELAY };
 
 /// Timeout and retry delay for replicating a tombstone to its owner nodes. The timeout outlasts the removal of a killed
 /// node from the view, even on a busy machine.
@@ -84,9 +79,9 @@ impl Acks {
     /// answer.
     pub(super) async fn look_up_elsewhere(&self, mailbox: MailboxKey, messages: &[MessageKey]) -> KnownMessages {
         let ask = |run: NodeRun| {
-            let known = MailKnown { mailbox: convert::mailbox(&mailbox), messages: convert::messages(messages) };
+            let question = convert::known_request(mailbox, messages);
             async move {
-                match self.nodes.ask(&Remote::Node(run.clone()), Body::MailKnown(known)).await {
+                match self.nodes.ask(&Remote::Node(run.clone()), question).await {
                     Ok(reply::Body::MailDone(done)) => Some(done),
                     Err(error) if Stalled::is_cause_of(&error) => Some(MailDone::default()),
                     // Treat a silent node as knowing nothing, so that it delays the client no longer than a dead node
@@ -99,7 +94,7 @@ impl Acks {
         let mut known = KnownMessages::default();
         let stores = self.stores_that_know(mailbox).await;
         let nodes = || self.nodes.other_stores().into_iter().filter(|(store, _)| stores.contains(store)).collect();
-        for (store, answer) in RETRY.ask_all(nodes, &self.unresponsive, ask).await {
+        for (store, answer) in self.unresponsive.ask_all(nodes, ask).await {
             known.acknowledged.extend(convert::messages_from(&answer.messages));
             let positions = answer.waiting.iter().filter_map(convert::position_from);
             known.copies.extend(positions.map(|position| (Some(store.clone()), position)));
@@ -186,14 +181,9 @@ impl Acks {
 
     /// Saves the author of the acknowledgment of a blob that has moved to another store. The author goes into a
     /// separate record, because the store's forwarding entry has no field for it.
-    pub(super) async fn keep_author(
-        &self,
-        mailbox: MailboxKey,
-        message: MessageKey,
-        author: Option<&MailAuthor>,
-    ) -> Result<(), StoreError> {
-        if author.is_some() {
-            self.context.cluster.records.merge(&self.tombstone(mailbox, message, author)).await?;
+    pub(super) async fn keep_author(&self, ack: Ack<'_>) -> Result<(), StoreError> {
+        if ack.author.is_some() {
+            self.context.cluster.records.merge(&self.tombstone(ack)).await?;
         }
         Ok(())
     }
@@ -211,7 +201,7 @@ impl Acks {
         }
     }
 
-    fn tombstone(&self, mailbox: MailboxKey, message: MessageKey, author: Option<&MailAuthor>) -> SharedRecord {
+    fn tombstone(&self, Ack { mailbox, message, author, .. }: Ack<'_>) -> SharedRecord {
         SharedRecord {
             kind: SharedKind::Tombstone.into(),
             id: record_id(mailbox, message),
@@ -228,14 +218,8 @@ impl Acks {
     /// Writes a replicated tombstone for a message whose copies at `holders` cannot be deleted now. Durable here on
     /// return, and on the owners of the record unless an owner is live and does not answer. `holders` do not count as
     /// owners.
-    pub async fn write_tombstone(
-        &self,
-        mailbox: MailboxKey,
-        message: MessageKey,
-        holders: &[StoreId],
-        author: Option<&MailAuthor>,
-    ) -> Result<(), StoreError> {
-        let record = self.tombstone(mailbox, message, author);
+    pub async fn write_tombstone(&self, ack: Ack<'_>, holders: &[StoreId]) -> Result<(), StoreError> {
+        let record = self.tombstone(ack);
         self.context.metrics.mailbox.tombstones_written.inc();
         let begun = Instant::now();
         let store = || self.context.cluster.records.store_without(&record, holders);

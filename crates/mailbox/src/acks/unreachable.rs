@@ -62,9 +62,8 @@ impl Acks {
         by: Requester,
     ) -> Result<Unconfirmed, StoreError> {
         let stores = self.unconfirmed_stores(confirmed).await?;
-        let federation = self.context.federation().filter(|_| !matches!(by, Requester::Cluster(_)));
-        let clusters = federation.map(|federation| federation.all_clusters()).unwrap_or_default();
-        let in_federation = clusters.iter().any(|cluster| !confirmed.clusters.contains(cluster));
+        let in_federation = !matches!(by, Requester::Cluster(_))
+            && self.context.all_clusters().iter().any(|cluster| !confirmed.clusters.contains(cluster));
         let unconfirmed = Unconfirmed { stores, in_federation };
         if unconfirmed.is_empty() {
             return Ok(unconfirmed);

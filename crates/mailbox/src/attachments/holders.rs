@@ -8,7 +8,7 @@ use crate::ClusterName;
 use crate::nodes::{MAX_HOLDERS, Remote, Unreadable, convert};
 use crate::refusal::BlobRefusal;
 use crate::session::Location;
-use waystation_cluster::proto::{MailDone, MailHeld, MailHolds, MailKnown, MailPurge, frame::Body, reply};
+use waystation_cluster::proto::{MailDone, MailHeld, MailHolds, MailPurge, frame::Body, reply};
 use waystation_domain::clock::Millis;
 use waystation_domain::ids::StoreId;
 use waystation_domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey};
@@ -59,7 +59,7 @@ impl Attachments {
     }
 
     pub(super) async fn federated_holders(&self, attachment: MailboxKey) -> Holders {
-        let clusters = self.context.federation().map(|federation| federation.all_clusters()).unwrap_or_default();
+        let clusters = self.context.all_clusters();
         let found = join_all(clusters.into_iter().map(|cluster| self.holders_in(cluster, attachment))).await;
         found.into_iter().fold(Holders { stores: Vec::new(), is_complete: true }, Holders::and)
     }
@@ -115,9 +115,8 @@ impl Attachments {
 
     /// Returns what the federated clusters that answer know of these blobs.
     pub(super) async fn look_up_in_regions(&self, attachment: MailboxKey, messages: &[MessageKey]) -> Vec<MailDone> {
-        let known = MailKnown { mailbox: convert::mailbox(&attachment), messages: convert::messages(messages) };
-        let ask = async |cluster| match self.nodes.ask(&Remote::Cluster(cluster), Body::MailKnown(known.clone())).await
-        {
+        let question = convert::known_request(attachment, messages);
+        let ask = async |cluster| match self.nodes.ask(&Remote::Cluster(cluster), question.clone()).await {
             Ok(reply::Body::MailDone(done)) => done,
             _ => MailDone::default(),
         };

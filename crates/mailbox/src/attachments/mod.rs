@@ -78,14 +78,13 @@ pub fn blob(mailbox: MailboxKey, rank: u64, from: SenderKey, body: Bytes, lifeti
 
 impl Attachments {
     pub fn new(
-        context: &Arc<Context>,
-        store: &Arc<LocalStore>,
-        nodes: &Arc<Nodes>,
-        purges: &Arc<Purges>,
-        acks: &Arc<Acks>,
+        context: Arc<Context>,
+        store: Arc<LocalStore>,
+        nodes: Arc<Nodes>,
+        purges: Arc<Purges>,
+        acks: Arc<Acks>,
     ) -> Arc<Self> {
-        let (context, store, nodes, purges) = (context.clone(), store.clone(), nodes.clone(), purges.clone());
-        Arc::new(Self { context, store, nodes, purges, acks: acks.clone(), joining: OnceLock::new() })
+        Arc::new(Self { context, store, nodes, purges, acks, joining: OnceLock::new() })
     }
 
     /// Lists an attachment after a blob of it was stored here, so that other nodes and an erasure find it.

@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 use super::{Connections, Request};
 use crate::acks::{Requester, Unconfirmed};
 use crate::author;
-use crate::nodes::AckResult;
+use crate::nodes::{Ack, AckResult};
 use crate::session::{Holder, Location, MailboxKind, Outcome, PendingAck, Receipts, Session};
 use waystation_domain::address::AddressKey;
 use waystation_domain::mailbox::{BlobId, MailboxKey};
@@ -111,7 +111,7 @@ impl Connections {
         if !unconfirmed.is_empty() {
             // The tombstone prevents delivery of the remaining copies when their nodes are back.
             let author = author::of(session, ack.kind);
-            let write = || self.acks.write_tombstone(mailbox, ack.message, &unconfirmed.stores, author.as_ref());
+            let write = || self.acks.write_tombstone(Ack::new(mailbox, ack, author.as_ref()), &unconfirmed.stores);
             self.retry(session, write).await;
         }
         if deleted == 0 {
@@ -164,8 +164,7 @@ impl Connections {
                     // it later.
                     deleted += self.delete_here(session, mailbox, ack).await.deleted;
                     let author = author::of(session, ack.kind);
-                    let confirmed =
-                        self.nodes.acknowledge_in_cluster(mailbox, ack.message, ack.receipts, author.as_ref());
+                    let confirmed = self.nodes.acknowledge_in_cluster(Ack::new(mailbox, ack, author.as_ref()));
                     deleted += confirmed.await.result.deleted;
                 }
                 None => {}
@@ -199,7 +198,7 @@ impl Connections {
         }
         self.wait_for_query(session).await;
         let author = author::of(session, ack.kind);
-        let ask = || self.nodes.acknowledge_everywhere(mailbox, ack.message, ack.receipts, author.as_ref());
+        let ask = || self.nodes.acknowledge_everywhere(Ack::new(mailbox, ack, author.as_ref()));
         let confirmed = self.acks.retry_after_pause(ask, |confirmed| confirmed.result.is_known()).await;
         // A message that came after the session began was delivered to this session, if to any.
         let now = self.context.moment().now;
@@ -227,7 +226,7 @@ impl Connections {
 
     async fn delete_here(&self, session: &Session, mailbox: MailboxKey, ack: PendingAck) -> AckResult {
         let author = author::of(session, ack.kind);
-        let result = self.retry(session, || self.acks.acknowledge(mailbox, ack.message, ack.receipts, author.as_ref()));
+        let result = self.retry(session, || self.acks.acknowledge(Ack::new(mailbox, ack, author.as_ref())));
         result.await.unwrap_or_default()
     }
 

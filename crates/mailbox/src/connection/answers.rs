@@ -101,10 +101,9 @@ impl Connections {
         }
         let (this, session, id) = (self.clone(), request.session.clone(), request.id.to_owned());
         request.run(true, async move {
-            let done = match session.may_read(MailboxKind::Blobs).await {
-                true => work(this.clone(), session.clone()).await,
-                false if session.is_denied(MailboxKind::Blobs) => Err(BlobRefusal::Unproven),
-                false => Err(BlobRefusal::AccessUnknown),
+            let done = match session.require_access(MailboxKind::Blobs).await {
+                Ok(()) => work(this.clone(), session.clone()).await,
+                Err(why) => Err(why),
             };
             match done {
                 Ok(answer) => Outcome::answer(answer.unwrap_or_else(|| acknowledgment(&id, Status::Stored))),

@@ -67,10 +67,7 @@ impl Connections {
 
     /// Records the device if the session may send to it.
     async fn add_device(&self, session: &Session, device: &str) -> Result<(), BlobRefusal> {
-        if !session.may_read(MailboxKind::Devices).await {
-            let is_denied = session.is_denied(MailboxKind::Devices);
-            return Err(if is_denied { BlobRefusal::Unproven } else { BlobRefusal::AccessUnknown });
-        }
+        session.require_access(MailboxKind::Devices).await?;
         let added = self.store.add_device(&session.who.client_id, device).await;
         self.context.metrics.work.record(Work::Records, &added);
         match added {

@@ -269,14 +269,13 @@ impl Request<'_> {
 impl Connections {
     pub fn new(
         parts: &Parts,
-        access: &Arc<AccessControl>,
+        access: Arc<AccessControl>,
         push: Option<Arc<WebPush>>,
         admission: Arc<Admission>,
         noise: Responder,
         require_noise: bool,
     ) -> Arc<Self> {
         let Parts { context, store, nodes, purges, acks, delivery, .. } = parts.clone();
-        let access = access.clone();
         let rates = Rates::new(&context);
         Arc::new(Self {
             access,

@@ -45,12 +45,9 @@ impl Connections {
     }
 
     async fn purge_mailboxes(&self, session: &Session, kind: MailboxKind) -> Result<u64, BlobRefusal> {
-        if !session.may_read(kind).await {
-            return match session.is_denied(kind) {
-                true if session.wants_answers() => Err(BlobRefusal::Unproven),
-                true => Ok(0),
-                false => Err(BlobRefusal::AccessUnknown),
-            };
+        match session.require_access(kind).await {
+            Err(BlobRefusal::Unproven) if !session.wants_answers() => return Ok(0),
+            access => access?,
         }
         let subject = match kind {
             MailboxKind::Blobs => Subject::Mailbox(session.blobs),

@@ -83,15 +83,15 @@ impl Connections {
         request.run(true, async move {
             let proofs = join_all(hashes.iter().map(|hash| this.read_proof(*hash))).await;
             let mut found = Vec::new();
-            for (hash, stored) in hashes.iter().zip(proofs) {
+            for (hash, stored) in hashes.iter().zip(&proofs) {
                 match stored {
                     Ok(Some(StoredProof { proof: Some(proof), .. })) if proof.len() <= room => {
                         room -= proof.len();
-                        found.push((*hash, proof));
+                        found.push(RecoveryProof { key_hash: *hash, proof_data: proof });
                     }
                     Ok(_) => {}
                     Err(error) => {
-                        this.context.store_failed("recovery", &error);
+                        this.context.store_failed("recovery", error);
                         // A response without this proof would say that there is none.
                         if session.wants_answers() {
                             return this.failed(&session, &id, BlobRefusal::StoreFailed);
@@ -99,11 +99,7 @@ impl Connections {
                     }
                 }
             }
-            let proofs: Vec<_> = found
-                .iter()
-                .map(|(key_hash, proof)| RecoveryProof { key_hash: *key_hash, proof_data: proof })
-                .collect();
-            Outcome::answer(frame(RelayPayload::RecoveryProofResponse(&proofs)))
+            Outcome::answer(frame(RelayPayload::RecoveryProofResponse(&found)))
         });
     }
 

@@ -19,6 +19,7 @@ use super::room::Wanted;
 use super::*;
 use crate::context::Terms;
 use crate::context::tests::context;
+use crate::nodes::Ack;
 use crate::refusal::BlobRefusal;
 use crate::session::{Identity, Origin, Receipts};
 use waystation_crypto::noise::StaticKey;
@@ -64,7 +65,7 @@ fn a_blob_keeps_its_turn_while_the_share_of_its_address_is_counted() {
 
 pub fn connections(parts: &Parts) -> Arc<Connections> {
     let noise = Responder::new(StaticKey::from_private([7; 32]).unwrap());
-    Connections::new(parts, &AccessControl::new(parts), None, Admission::unlimited().into(), noise, false)
+    Connections::new(parts, AccessControl::new(parts), None, Admission::unlimited().into(), noise, false)
 }
 
 async fn put_from(connections: &Connections, from: IpAddr, blob: NewBlob, quota: Quota) -> Result<Put, BlobRefusal> {
@@ -208,7 +209,8 @@ async fn receipts_follow_the_answer_although_the_recipient_finds_the_blob_before
     connections.answer(&sender, first);
     for id in ["second", "first"] {
         let message = MessageKey::of("client", "r", id);
-        parts.acks.acknowledge(MailboxKey::blobs("r"), message, Receipts::Received, None).await.unwrap();
+        let ack = Ack { mailbox: MailboxKey::blobs("r"), message, receipts: Receipts::Received, author: None };
+        parts.acks.acknowledge(ack).await.unwrap();
     }
     assert_eq!(statuses(&sender).await, ["first Stored", "first Delivered", "first ReceivedByRecipient"]);
     connections.answer(&sender, second);

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use super::memory::Allowance;
 use super::{Delivery, RETRY, Recipient, Stop};
 use crate::acks::KnownMessages;
 use crate::session::{ExpectedAck, Holder, MailboxKind, PendingAck, PendingAcks, QueuedMarks, Receipts, Session};
@@ -70,7 +69,7 @@ impl Delivery {
         let known = self.acks.look_up(to.mailbox, old, &subjects[..count]).await?;
         if known.may_be_purged {
             let holders: BTreeSet<_> = batch.iter().map(|(holder, _)| *holder).collect();
-            holders.into_iter().for_each(|holder| self.leave_out(to, holder));
+            holders.into_iter().for_each(|holder| self.leave_out(to.session, to.kind, holder));
             return Err(Stop::Stale);
         }
         Ok(known)
@@ -132,22 +131,21 @@ impl Delivery {
         let of_holder = sent.chunk_by(|(a, _), (b, _)| a == b);
         join_all(of_holder.map(async |part| {
             let messages: Vec<_> = part.iter().map(|(_, message)| *message).collect();
-            match part.first() {
-                Some((Holder::Here, _)) => {
+            match part[0].0 {
+                Holder::Here => {
                     // The blob is marked with its acknowledgment, or when it is sent again. While the disk is full, the
                     // blobs behind it are still delivered, and none is delivered twice.
                     if let Err(error) = self.acks.mark_delivered(to.mailbox, messages).await {
                         self.context.store_failed("delivered", &error);
                     }
                 }
-                Some((holder, _)) => {
-                    let is_marked = self.mark_in_background(to.session, *holder, &messages)
-                        || self.mark_next(to.session, *holder, &messages, needs_answer).await;
+                holder => {
+                    let is_marked = self.mark_in_background(to.session, holder, &messages)
+                        || self.mark_next(to.session, holder, &messages, needs_answer).await;
                     if !is_marked {
-                        self.leave_out(to, *holder);
+                        self.leave_out(to.session, to.kind, holder);
                     }
                 }
-                None => {}
             }
         }))
         .await;
@@ -168,15 +166,7 @@ impl Delivery {
         while let Some(marks) = next() {
             let marked = join_all(marks.chunks(MAX_MESSAGES).map(|part| self.mark_at(&session, holder, part))).await;
             if marked.contains(&false) {
-                self.leave_out(
-                    Recipient {
-                        session: &session,
-                        kind: MailboxKind::Blobs,
-                        mailbox: session.blobs,
-                        memory: &Allowance::default(),
-                    },
-                    holder,
-                );
+                self.leave_out(&session, MailboxKind::Blobs, holder);
             }
         }
     }
@@ -243,17 +233,17 @@ impl Delivery {
 
     /// Skips a holder that has failed, and retries it with exponential backoff. The backoff ends early if the holder
     /// announces a blob, or a link comes up.
-    pub(super) fn leave_out(self: &Arc<Self>, to: Recipient<'_>, holder: Holder) {
+    pub(super) fn leave_out(self: &Arc<Self>, session: &Arc<Session>, kind: MailboxKind, holder: Holder) {
         self.context.metrics.mailbox.failed_pulls.inc();
         let failed = {
-            let mut state = to.session.delivery.lock();
-            state.interrupted(to.kind, holder);
+            let mut state = session.delivery.lock();
+            state.interrupted(kind, holder);
             state.failed(holder)
         };
         let Some((failures, backoff_id)) = failed else { return };
         let delay = RETRY.0.saturating_mul(1 << failures.min(10)).min(RETRY.1);
         let this = self.clone();
-        let session = to.session.clone();
+        let session = session.clone();
         self.context.until_stopped(async move {
             drop(tokio::time::timeout(delay, this.retry_now.notified()).await);
             if !session.channel.outbox.is_closed() && session.delivery.lock().end_backoff(holder, backoff_id) {

@@ -103,23 +103,20 @@ impl From<StoreError> for Stop {
 
 impl Delivery {
     pub fn new(
-        context: &Arc<Context>,
-        sessions: &Arc<Registry>,
-        store: &Arc<LocalStore>,
-        nodes: &Arc<Nodes>,
-        purges: &Arc<Purges>,
-        acks: &Arc<Acks>,
+        context: Arc<Context>,
+        sessions: Arc<Registry>,
+        store: Arc<LocalStore>,
+        nodes: Arc<Nodes>,
+        purges: Arc<Purges>,
+        acks: Arc<Acks>,
     ) -> Arc<Self> {
-        let context = context.clone();
-        let sessions = sessions.clone();
-        let store = store.clone();
         Arc::new(Self {
             context,
             sessions,
             store,
-            nodes: nodes.clone(),
-            purges: purges.clone(),
-            acks: acks.clone(),
+            nodes,
+            purges,
+            acks,
             missed: Notify::new(),
             retry_now: Notify::new(),
         })
@@ -297,7 +294,7 @@ impl Delivery {
             Ok(None) => {}
             Err(Unreadable) => {
                 session.delivery.lock().add_out_of_order(kind, holder, position);
-                self.leave_out(to, holder);
+                self.leave_out(session, kind, holder);
             }
         }
         Ok(())

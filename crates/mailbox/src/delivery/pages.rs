@@ -132,7 +132,7 @@ impl Delivery {
             }
             return Ok(Some((pulled, room)));
         }
-        self.leave_out(to, holder);
+        self.leave_out(session, kind, holder);
         Ok(None)
     }
 }

@@ -54,7 +54,7 @@ impl Delivery {
         last_answer: Millis,
     ) -> Result<(), Stop> {
         let waiting = unpurged_holders(to, batch, &MailPurge { until_ms: last_answer.0, ..MailPurge::default() });
-        waiting.iter().for_each(|holder| self.leave_out(to, *holder));
+        waiting.iter().for_each(|holder| self.leave_out(to.session, to.kind, *holder));
         if waiting.is_empty() { Ok(()) } else { Err(Stop::Stale) }
     }
 
@@ -76,7 +76,7 @@ impl Delivery {
         };
         match is_applied {
             true => to.session.delivery.lock().purge_applied(to.kind, holder, purge.epoch),
-            false => self.leave_out(to, holder),
+            false => self.leave_out(to.session, to.kind, holder),
         }
     }
 }

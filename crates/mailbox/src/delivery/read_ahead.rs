@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::merge::Merge;
 use super::{Delivery, PAGE, Recipient};
-use crate::nodes::{Nodes, PAGE_TIME, Unreadable};
+use crate::nodes::{Nodes, PAGE_TIME, Unreadable, convert};
 use crate::session::{Holder, Location, Pulled, Session};
 use waystation_domain::mailbox::{BlobPosition, MailboxKey, charge};
 use waystation_runtime::budget::{Direction, Permit};
@@ -89,14 +89,15 @@ impl Source {
         holder: Holder,
         after: Option<BlobPosition>,
     ) -> Result<Fetched, Unreadable> {
+        let pull = |limit| nodes.pull(session, holder, convert::page_request(mailbox, after, limit));
         match self {
             Self::Arrived(page) => Ok((page, None)),
             Self::Requested(page) => page.await.unwrap_or(Err(Unreadable)),
-            Self::Holder(None) => Ok((nodes.pull(session, holder, mailbox, after, PAGE).await?, None)),
+            Self::Holder(None) => Ok((pull(PAGE).await?, None)),
             Self::Holder(Some(mut room)) => {
                 let bytes = room.bytes();
                 let limit = PageLimit { blobs: MAX_PAGE_BLOBS.min(bytes / charge(0) as usize), bytes };
-                let pulled = nodes.pull(session, holder, mailbox, after, limit).await?;
+                let pulled = pull(limit).await?;
                 room.resize(size(&pulled.page.blobs));
                 Ok((pulled, Some(room)))
             }

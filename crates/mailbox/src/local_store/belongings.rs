@@ -171,7 +171,7 @@ mod tests {
             let records: Arc<dyn Records> = Arc::new(MemoryRecords::new(1 << 20));
             let blobs: Arc<dyn Mailboxes> = Arc::new(MemoryMailboxes::new());
             let [first, second] =
-                [(); 2].map(|()| LocalStore::new(&Arc::new(context(records.clone())), &blobs, &records));
+                [(); 2].map(|()| LocalStore::new(Arc::new(context(records.clone())), blobs.clone(), records.clone()));
             first.complete_belongings().await.unwrap();
             if has_expired {
                 first.extend_mark(Millis(0)).await;

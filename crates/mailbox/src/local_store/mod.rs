@@ -71,10 +71,7 @@ pub struct LocalStore {
 }
 
 impl LocalStore {
-    pub fn new(context: &Arc<Context>, blobs: &Arc<dyn Mailboxes>, records: &Arc<dyn Records>) -> Arc<Self> {
-        let context = context.clone();
-        let blobs = blobs.clone();
-        let records = records.clone();
+    pub fn new(context: Arc<Context>, blobs: Arc<dyn Mailboxes>, records: Arc<dyn Records>) -> Arc<Self> {
         let sweep_lease = Lease::new("sweep", &context, &records);
         let out_of_order = OutOfOrderBlobs::default();
         let listing = Listing::default();

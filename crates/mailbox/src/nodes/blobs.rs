@@ -19,7 +19,7 @@ use waystation_domain::clock::Millis;
 use waystation_domain::ids::{NodeRun, StoreId};
 use waystation_domain::mailbox::{BlobPosition, MailboxKey};
 use waystation_platform::time;
-use waystation_store::{Page, PageLimit, StoredBlob};
+use waystation_store::{Page, StoredBlob};
 
 /// Maximum number of nodes to which a blob is sent attached. If a look-up returns more nodes, most of them are usually
 /// unsettled nodes without a session, which would only drop the blob.
@@ -115,18 +115,6 @@ impl Nodes {
         }
     }
 
-    /// Reads a page of a mailbox from another holder, from after a position.
-    pub async fn pull(
-        &self,
-        session: &Session,
-        holder: Holder,
-        mailbox: MailboxKey,
-        after: Option<BlobPosition>,
-        limit: PageLimit,
-    ) -> Result<Pulled, Unreadable> {
-        self.pull_page(session, holder, convert::page_request(mailbox, after, limit)).await
-    }
-
     /// Reads the blob at a position from another holder; `None` if it no longer exists.
     pub async fn pull_at(
         &self,
@@ -137,7 +125,7 @@ impl Nodes {
     ) -> Result<Option<StoredBlob>, Unreadable> {
         let mailbox = convert::mailbox(&mailbox);
         let at = vec![convert::position(position)];
-        let pulled = self.pull_page(session, holder, PullRequest { mailbox, at, ..PullRequest::default() }).await?;
+        let pulled = self.pull(session, holder, PullRequest { mailbox, at, ..PullRequest::default() }).await?;
         Ok(pulled.page.blobs.into_iter().next())
     }
 
@@ -149,7 +137,8 @@ impl Nodes {
         self.holder(session, holder).filter(|(from, _)| self.is_readable(from))
     }
 
-    async fn pull_page(&self, session: &Session, holder: Holder, request: PullRequest) -> Result<Pulled, Unreadable> {
+    /// Reads a page of a mailbox from another holder.
+    pub async fn pull(&self, session: &Session, holder: Holder, request: PullRequest) -> Result<Pulled, Unreadable> {
         let (from, store) = self.readable_holder(session, holder).ok_or(Unreadable)?;
         let (timer, sent) = (Timer::start(), time::now());
         let begun = Instant::now();

@@ -124,16 +124,9 @@ impl Nodes {
     }
 
     /// Deletes a message in all other stores of this cluster that have a live node.
-    pub async fn acknowledge_in_cluster(
-        &self,
-        mailbox: MailboxKey,
-        message: MessageKey,
-        receipts: Receipts,
-        author: Option<&MailAuthor>,
-    ) -> Confirmed {
+    pub async fn acknowledge_in_cluster(&self, ack: Ack<'_>) -> Confirmed {
         let mut confirmed = Confirmed::default();
-        let ack = ack(mailbox, message, receipts, author);
-        for (store, reply) in self.context.cluster.ask_stores(&ack, NODE_TIMEOUT).await {
+        for (store, reply) in self.context.cluster.ask_stores(&ack.request(), NODE_TIMEOUT).await {
             match ack_result(reply) {
                 Ok(result) => {
                     confirmed.result = confirmed.result.and(result);
@@ -147,20 +140,14 @@ impl Nodes {
 
     /// Deletes a message in all other stores of this cluster and, if none of them knew it, at all federated
     /// clusters.
-    pub async fn acknowledge_everywhere(
-        &self,
-        mailbox: MailboxKey,
-        message: MessageKey,
-        receipts: Receipts,
-        author: Option<&MailAuthor>,
-    ) -> Confirmed {
-        let mut confirmed = self.acknowledge_in_cluster(mailbox, message, receipts, author).await;
+    pub async fn acknowledge_everywhere(&self, ack: Ack<'_>) -> Confirmed {
+        let mut confirmed = self.acknowledge_in_cluster(ack).await;
         if confirmed.result.is_known() {
             return confirmed;
         }
         let asked = self.context.cluster.federation.linked_clusters().into_iter().map(|cluster| async {
             let remote = Remote::Cluster(cluster.clone());
-            (cluster, ack_result(self.ask(&remote, ack(mailbox, message, receipts, author)).await))
+            (cluster, ack_result(self.ask(&remote, ack.request()).await))
         });
         for (cluster, result) in join_all(asked).await {
             if let Ok(result) = result {
@@ -169,6 +156,28 @@ impl Nodes {
             }
         }
         confirmed
+    }
+}
+
+/// An acknowledgment, as a store applies it.
+#[derive(Clone, Copy)]
+pub struct Ack<'a> {
+    pub mailbox: MailboxKey,
+    pub message: MessageKey,
+    /// Receipts that the sender may get for it.
+    pub receipts: Receipts,
+    pub author: Option<&'a MailAuthor>,
+}
+
+impl<'a> Ack<'a> {
+    /// Completes a session's acknowledgment with its mailbox and its [author].
+    pub fn new(mailbox: MailboxKey, pending: PendingAck, author: Option<&'a MailAuthor>) -> Self {
+        Self { mailbox, message: pending.message, receipts: pending.receipts, author }
+    }
+
+    /// Returns the request that has another store apply it.
+    pub fn request(self) -> Body {
+        Body::MailAck(encode_ack(self.mailbox, self.message, self.receipts, self.author.cloned()))
     }
 }
 
@@ -234,10 +243,6 @@ fn marks(session: &Session, messages: &[MessageKey]) -> Body {
     Body::MailMark(MailMark { mailbox: convert::mailbox(&session.blobs), messages: convert::messages(messages) })
 }
 
-pub fn ack(mailbox: MailboxKey, message: MessageKey, receipts: Receipts, author: Option<&MailAuthor>) -> Body {
-    Body::MailAck(encode_ack(mailbox, message, receipts, author.cloned()))
-}
-
 /// Encodes an acknowledgment of a session; `None` if it has no such mailbox.
 pub(super) fn ack_of(session: &Session, ack: PendingAck) -> Option<MailAck> {
     Some(encode_ack(session.mailbox(ack.kind)?, ack.message, ack.receipts, author::of(session, ack.kind)))
@@ -256,8 +261,18 @@ fn encode_ack(mailbox: MailboxKey, message: MessageKey, receipts: Receipts, auth
 
 /// Decodes the reply to an acknowledgment.
 pub fn ack_result(reply: Result<reply::Body, AskError>) -> Result<AckResult, AskError> {
-    match reply? {
-        reply::Body::Done(done) => Ok(done.into()),
-        _ => Err(AskError::Failed("it says something else".to_owned())),
+    expect_done(reply?).map(AckResult::from)
+}
+
+/// Decodes the reply to a request that must be answered with [`Done`].
+pub fn expect_done(reply: reply::Body) -> Result<Done, AskError> {
+    match reply {
+        reply::Body::Done(done) => Ok(done),
+        _ => Err(unexpected_reply()),
     }
+}
+
+/// Returns the error for a reply of another type than its request calls for.
+pub fn unexpected_reply() -> AskError {
+    AskError::Failed("it says something else".to_owned())
 }

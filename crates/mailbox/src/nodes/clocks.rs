@@ -11,9 +11,9 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{Nodes, Remote};
+use super::{Nodes, Remote, expect_done};
 use waystation_cluster::links::AskError;
-use waystation_cluster::proto::{MailPurge, frame::Body, reply};
+use waystation_cluster::proto::{MailPurge, frame::Body};
 use waystation_domain::clock::Millis;
 use waystation_domain::ids::StoreId;
 use waystation_observe::problems::Kind;
@@ -152,9 +152,7 @@ impl Nodes {
 
     async fn read_time(&self, of: &Remote, store: Option<&StoreId>, query: MailPurge) -> Result<Reading, AskError> {
         let sent = time::now();
-        let reply::Body::Done(done) = self.ask_store(of, store, Body::MailPurge(query)).await? else {
-            return Err(AskError::Failed("it says something else".to_owned()));
-        };
+        let done = expect_done(self.ask_store(of, store, Body::MailPurge(query)).await?)?;
         let theirs = Millis(done.count);
         Ok(Reading {
             time: theirs,
@@ -173,7 +171,7 @@ mod tests {
     use super::*;
     use crate::context::tests::context;
     use crate::parts::Parts;
-    use waystation_cluster::proto::Done;
+    use waystation_cluster::proto::{Done, reply};
     use waystation_cluster::testing::FakeClient;
     use waystation_store::{Mailboxes, MemoryMailboxes, MemoryRecords, Records};
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::session::Attached;
-use waystation_cluster::proto::{MailAttached, MailBlob, MailPlace, PullRequest};
+use waystation_cluster::proto::{MailAttached, MailBlob, MailKnown, MailPlace, PullRequest, frame::Body};
 use waystation_domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey, Stamp};
 use waystation_store::{PageLimit, StoredBlob};
 
@@ -69,6 +69,11 @@ pub fn page_request(of: MailboxKey, after: Option<BlobPosition>, limit: PageLimi
         bytes: u32::try_from(limit.bytes).unwrap_or(u32::MAX),
         ..PullRequest::default()
     }
+}
+
+/// Returns the request that asks what a store or a cluster knows of these messages.
+pub fn known_request(of: MailboxKey, keys: &[MessageKey]) -> Body {
+    Body::MailKnown(MailKnown { mailbox: mailbox(&of), messages: messages(keys) })
 }
 
 pub fn attached(Attached { blob, follows }: Attached) -> MailAttached {

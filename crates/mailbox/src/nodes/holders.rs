@@ -99,7 +99,7 @@ impl Nodes {
         let searched = &searched;
         let may_read = session.may_read(MailboxKind::Blobs).await
             && (session.device.is_none() || session.may_read(MailboxKind::Devices).await);
-        let clusters = self.context.federation().map(|federation| federation.all_clusters()).unwrap_or_default();
+        let clusters = self.context.all_clusters();
         let asked = clusters.into_iter().map(|cluster| async move {
             // Ask for the cluster's consent in parallel. The delivery needs it, and asking only then would cost another
             // round trip.

@@ -22,7 +22,7 @@ pub struct Lookups {
 
 #[derive(Debug, Default)]
 struct State {
-    some: VecDeque<(Remote, Bytes, bool)>,
+    some: VecDeque<Lookup>,
     all_of: BTreeSet<Remote>,
 }
 
@@ -40,7 +40,7 @@ impl Lookups {
     pub fn add(&self, subscriber: Remote, mailboxes: Bytes, fresh: bool) {
         let mut state = self.state.lock();
         if state.some.len() < MAX_LOOKUPS {
-            state.some.push_back((subscriber, mailboxes, fresh));
+            state.some.push_back(Lookup::Some(subscriber, mailboxes, fresh));
         } else {
             state.all_of.insert(subscriber);
         }
@@ -69,9 +69,7 @@ impl Lookups {
 
 impl State {
     fn pop(&mut self) -> Option<Lookup> {
-        let some =
-            self.some.pop_front().map(|(subscriber, mailboxes, fresh)| Lookup::Some(subscriber, mailboxes, fresh));
-        some.or_else(|| self.all_of.pop_first().map(Lookup::All))
+        self.some.pop_front().or_else(|| self.all_of.pop_first().map(Lookup::All))
     }
 }
 

@@ -52,7 +52,7 @@ use waystation_domain::mailbox::MailboxKey;
 pub use ack_batches::MAX_ACK_BATCH;
 pub use blobs::Unreadable;
 use callers::Reads;
-pub use client::{AckResult, CLUSTER_TIMEOUT, Confirmed, NODE_TIMEOUT, ack, ack_result};
+pub use client::{Ack, AckResult, CLUSTER_TIMEOUT, Confirmed, NODE_TIMEOUT, ack_result, expect_done, unexpected_reply};
 use clocks::Readings;
 pub use clocks::{ClockOffset, Reading};
 pub use holders::{Losses, MAX_HOLDERS};
@@ -89,11 +89,11 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    pub fn new(context: &Arc<Context>, sessions: &Arc<Registry>, store: &Arc<LocalStore>) -> Arc<Self> {
+    pub fn new(context: Arc<Context>, sessions: Arc<Registry>, store: Arc<LocalStore>) -> Arc<Self> {
         Arc::new(Self {
-            context: context.clone(),
-            sessions: sessions.clone(),
-            store: store.clone(),
+            context,
+            sessions,
+            store,
             subscriptions: Subscriptions::new(),
             callers: Subscriptions::new(),
             has_void_listings: AtomicBool::new(false),

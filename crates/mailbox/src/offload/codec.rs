@@ -27,16 +27,8 @@ pub fn encode(blob: &TransferBlob, hops: u8, at: Moment) -> MailMoving {
         delivered: blob.delivered,
         ends_ms: ends.0,
         hops: hops.into(),
-        sha256: Bytes::new(),
-        // The caller sets these, which the checksum does not cover.
-        client_id: String::new(),
-        device_id: String::new(),
-        shared_store: String::new(),
-        leaving: false,
-        offered: false,
-        source_used: 0,
-        source_max: 0,
-        earlier: Vec::new(),
+        // The caller sets the fields that the checksum does not cover.
+        ..MailMoving::default()
     };
     moving.sha256 = Bytes::copy_from_slice(&sum(&moving));
     moving

@@ -86,7 +86,7 @@ use waystation_config::FederationConfig;
 use waystation_domain::ids::{NodeRun, StoreId};
 use waystation_domain::mailbox::MailboxKey;
 use waystation_domain::offload::StorageCapacity;
-use waystation_store::{Records, StoreError};
+use waystation_store::StoreError;
 
 use in_flight::InFlight;
 use journal::Journal;
@@ -150,15 +150,11 @@ pub struct Offload {
 }
 
 impl Offload {
-    pub fn new(
-        config: &FederationConfig,
-        records: Arc<dyn Records>,
-        parts: &Parts,
-        gossiped: GossipedCapacity,
-    ) -> Arc<Self> {
+    pub fn new(config: &FederationConfig, parts: &Parts, gossiped: GossipedCapacity) -> Arc<Self> {
         let Parts { context, store, nodes, purges, acks, delivery, .. } = parts.clone();
         Arc::new(Self {
-            lease: Lease::new("offload", &context, &records),
+            lease: Lease::new("offload", &context, &store.records),
+            journal: Journal::new(store.records.clone()),
             context,
             store,
             nodes,
@@ -172,7 +168,6 @@ impl Offload {
             },
             gossiped,
             staying: AtomicU64::default(),
-            journal: Journal::new(records),
             targets: Mutex::default(),
             unmovable: Mutex::default(),
             passed: Mutex::default(),

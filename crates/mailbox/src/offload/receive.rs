@@ -137,8 +137,7 @@ impl Offload {
             let fits = taking.as_ref().is_some_and(|(blob, ..)| {
                 let bytes = charge(blob.body.len());
                 let fits = !capacity.would_exceed(refuse, bytes) && !self.would_swap(source, capacity, bytes);
-                let used = capacity.used.saturating_add(if fits { bytes } else { 0 });
-                capacity = StorageCapacity { used, ..capacity };
+                capacity = capacity.plus(if fits { bytes } else { 0 });
                 fits
             });
             async move {
@@ -241,8 +240,7 @@ impl Offload {
                 (MailMoveOutcome::Taken, Some(here))
             }
             // In an evacuation a repeated message does not extend the life of the first copy.
-            Import::ExpiresEarlier(here, _) if from != Origin::Cluster => (MailMoveOutcome::Taken, Some(here)),
-            Import::ExpiresEarlier(here, there) if self.lasts_as_long(there, ends) => {
+            Import::ExpiresEarlier(here, there) if from != Origin::Cluster || self.lasts_as_long(there, ends) => {
                 (MailMoveOutcome::Taken, Some(here))
             }
             // The other cluster has promised to keep the message for longer.

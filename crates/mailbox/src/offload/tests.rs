@@ -41,7 +41,7 @@ fn node_with(context: Context, blobs: &Arc<dyn Mailboxes>, records: Arc<dyn Reco
     parts.context.cluster.federation.client.fill(Arc::new(FakeClient::linked()));
     let federation =
         FederationConfig { enabled: true, offload_threshold: 0.0, ..Config::from_pairs([]).unwrap().federation };
-    let offload = Offload::new(&federation, records, &parts, Box::new(|_| None));
+    let offload = Offload::new(&federation, &parts, Box::new(|_| None));
     (parts, offload)
 }
 

@@ -59,7 +59,7 @@ impl Purges {
         }
         let (others, own) = (subjects_of(&others), [Subject::Mailbox(MailboxKey::blobs(name)), Subject::Devices(name)]);
         let epoch = self.next_epoch(&[&others[..], &own].concat()).await?;
-        let stores = self.nodes.other_stores().into_iter().map(|(_, run)| Remote::Node(run));
+        let stores = self.other_stores();
         let expected: Vec<_> = self.clusters().chain(stores).collect();
         let mut erased = Erased { names: bound.len() as u64, ..Erased::default() };
         // The key comes last, so that no store has to find the names that this one knows.

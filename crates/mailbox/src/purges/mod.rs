@@ -46,7 +46,7 @@ use waystation_domain::clock::Millis;
 use waystation_domain::mailbox::MailboxKey;
 use waystation_domain::principal::Principal;
 use waystation_platform::time;
-use waystation_store::{Record, Records, StoreError};
+use waystation_store::{Record, StoreError};
 
 pub use erase::Erased;
 use recent::Recent;
@@ -106,17 +106,12 @@ pub struct Purges {
 }
 
 impl Purges {
-    pub fn new(
-        context: &Arc<Context>,
-        store: &Arc<LocalStore>,
-        records: Arc<dyn Records>,
-        nodes: &Arc<Nodes>,
-    ) -> Arc<Self> {
+    pub fn new(context: Arc<Context>, store: Arc<LocalStore>, nodes: Arc<Nodes>) -> Arc<Self> {
         Arc::new(Self {
-            context: context.clone(),
-            store: store.clone(),
-            records: PurgeRecords::new(context, records),
-            nodes: nodes.clone(),
+            records: PurgeRecords::new(&context, store.records.clone()),
+            context,
+            store,
+            nodes,
             steps: Mutex::new(ClockSteps::new(Clocks::read())),
             recent: Mutex::default(),
             compared_at: AtomicU64::default(),

@@ -10,7 +10,6 @@ use crate::nodes::{Remote, convert};
 use waystation_cluster::capabilities::Capability;
 use waystation_cluster::comparison::Direction;
 use waystation_cluster::links::LinkRefused;
-use waystation_cluster::proto::{MailKnown, frame::Body};
 use waystation_cluster::stall::Stalled;
 use waystation_domain::mailbox::MailboxKey;
 
@@ -25,7 +24,7 @@ impl Purges {
 
     /// Whether a node has repeated all its purges here, or cannot do so because its database is down.
     pub(super) async fn has_older_sent_all(&self, node: &Remote) -> bool {
-        let look_up = MailKnown { mailbox: convert::mailbox(&MailboxKey([0; 32])), messages: Vec::new() };
-        self.nodes.ask(node, Body::MailKnown(look_up)).await.map_or_else(|error| Stalled::is_cause_of(&error), |_| true)
+        let look_up = convert::known_request(MailboxKey([0; 32]), &[]);
+        self.nodes.ask(node, look_up).await.map_or_else(|error| Stalled::is_cause_of(&error), |_| true)
     }
 }

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::{Purged, Purges, Subject, records};
 use crate::author;
-use crate::nodes::{CLUSTER_TIMEOUT, Reading, Remote};
+use crate::nodes::{CLUSTER_TIMEOUT, Reading, Remote, expect_done, unexpected_reply};
 use waystation_cluster::convert::principal;
 use waystation_cluster::links::AskError;
 use waystation_cluster::proto::{BindingQuery, MailPurge, frame::Body, reply};
@@ -113,7 +113,7 @@ impl Purges {
 
     /// All federated clusters, whether their link is up or not.
     pub(super) fn clusters(&self) -> impl Iterator<Item = Remote> {
-        self.context.federation().into_iter().flat_map(|federation| federation.all_clusters()).map(Remote::Cluster)
+        self.context.all_clusters().into_iter().map(Remote::Cluster)
     }
 
     pub(super) fn send_in_background(self: &Arc<Self>, to: Vec<Remote>, purge: MailPurge) {
@@ -218,18 +218,16 @@ impl Purges {
         }
         match self.nodes.ask(remote, Body::BindingQuery(BindingQuery { principal: Some(principal(&name)) })).await? {
             reply::Body::Binding(found) => Ok(Some(found.key).filter(|key| !key.is_empty())),
-            _ => Err(AskError::Failed("it says something else".to_owned())),
+            _ => Err(unexpected_reply()),
         }
     }
 
     async fn ask(&self, to: &Remote, store: Option<&StoreId>, purge: MailPurge) -> Result<Purged, AskError> {
-        match self.nodes.ask_store(to, store, Body::MailPurge(purge)).await? {
-            reply::Body::Done(done) => Ok(Purged { deleted: done.count, is_safe: !done.yes }),
-            _ => Err(AskError::Failed("it says something else".to_owned())),
-        }
+        let done = expect_done(self.nodes.ask_store(to, store, Body::MailPurge(purge)).await?)?;
+        Ok(Purged { deleted: done.count, is_safe: !done.yes })
     }
 
-    fn other_stores(&self) -> Vec<Remote> {
+    pub(super) fn other_stores(&self) -> Vec<Remote> {
         self.nodes.other_stores().into_iter().map(|(_, run)| Remote::Node(run)).collect()
     }
 

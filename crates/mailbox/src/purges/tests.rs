@@ -15,7 +15,7 @@ use waystation_cluster::purges::PurgeHandler;
 use waystation_domain::mailbox::attachment::OwnerHash;
 use waystation_domain::mailbox::{MessageKey, Quota, SenderKey};
 use waystation_store::testing::Hooks;
-use waystation_store::{Mailboxes, MemoryMailboxes, MemoryRecords, Moment, NewBlob, Put, RecordKind};
+use waystation_store::{Mailboxes, MemoryMailboxes, MemoryRecords, Moment, NewBlob, Put, RecordKind, Records};
 
 /// A future that the next look-up of a record awaits before it returns.
 #[derive(Default)]

@@ -66,13 +66,7 @@ struct List {
 }
 
 impl RefusedSenders {
-    pub fn new(
-        context: &Arc<Context>,
-        store: &Arc<LocalStore>,
-        senders: &Arc<Senders>,
-        nodes: &Arc<Nodes>,
-    ) -> Arc<Self> {
-        let (context, store, senders, nodes) = (context.clone(), store.clone(), senders.clone(), nodes.clone());
+    pub fn new(context: Arc<Context>, store: Arc<LocalStore>, senders: Arc<Senders>, nodes: Arc<Nodes>) -> Arc<Self> {
         Arc::new(Self { context, store, senders, nodes, changing: std::array::from_fn(|_| Mutex::new(())) })
     }
 

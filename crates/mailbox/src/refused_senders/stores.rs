@@ -19,7 +19,7 @@ impl RefusedSenders {
         if !found.sender.is_empty() {
             return found;
         }
-        let clusters = self.context.federation().map(|federation| federation.all_clusters()).unwrap_or_default();
+        let clusters = self.context.all_clusters();
         let ask = async |cluster| self.nodes.ask(&Remote::Cluster(cluster), Body::MailSender(request.clone())).await;
         join_all(clusters.into_iter().map(ask)).await.into_iter().fold(found, add_reply)
     }

@@ -79,13 +79,8 @@ impl Drop for Share<'_> {
 }
 
 impl Senders {
-    pub fn new(context: &Arc<Context>, store: &Arc<LocalStore>) -> Arc<Self> {
-        Arc::new(Self {
-            context: context.clone(),
-            store: store.clone(),
-            table: Mutex::default(),
-            censuses: Rounds::default(),
-        })
+    pub fn new(context: Arc<Context>, store: Arc<LocalStore>) -> Arc<Self> {
+        Arc::new(Self { context, store, table: Mutex::default(), censuses: Rounds::default() })
     }
 
     /// Counts a new blob of `charge` bytes, and returns its share by the current estimates. `is_sent`: the blob has

@@ -1,7 +1,7 @@
 //! Handles frames and requests of federated clusters. Those for other stores are forwarded inside this cluster, and
 //! never to another one.
 
-use super::{Handler, Server, ack_reply, busy, decode_ack, decode_holds, decode_known, done, malformed};
+use super::{Handler, Server, ack_reply, busy, decode_ack, decode_holds, decode_known, done, failed, malformed};
 use crate::ClusterName;
 use crate::acks::Requester;
 use crate::nodes::Remote;
@@ -26,13 +26,14 @@ impl FederationHandler for Handler {
             self.0.nodes.caller_subscribes(caller, interest);
             return reply(done(0));
         }
-        self.0.spawn(reply, async move {
+        self.0.spawn(reply, |reply| async move {
             // A command is never forwarded as it is, because a node trusts every query of another node.
-            match store.filter(|_| !matches!(body, Body::AdminQuery(_))) {
+            let answer = match store.filter(|_| !matches!(body, Body::AdminQuery(_))) {
                 Some(store) if store == this.context.cluster.store => this.answer(body).await,
                 Some(store) => Ok(this.forward(&store, body).await),
                 None => this.answer_for_all(caller, body).await,
-            }
+            };
+            reply(answer.unwrap_or_else(failed));
         });
     }
 
@@ -79,14 +80,13 @@ impl Server {
     async fn answer_for_all(&self, caller: Caller, question: Body) -> Result<reply::Body, StoreError> {
         match question {
             Body::MailAck(ack) => {
-                let Some((mailbox, message, receipts)) = decode_ack(&ack) else { return Ok(malformed()) };
-                let author = ack.author.as_ref();
-                if self.acks.is_void(author).await? {
+                let Some(ack) = decode_ack(&ack) else { return Ok(malformed()) };
+                if self.acks.is_void(ack.author).await? {
                     return Ok(done(0));
                 }
-                let ask = || self.nodes.acknowledge_in_cluster(mailbox, message, receipts, author);
+                let ask = || self.nodes.acknowledge_in_cluster(ack);
                 let (here, confirmed) = tokio::join!(
-                    self.acks.acknowledge(mailbox, message, receipts, author),
+                    self.acks.acknowledge(ack),
                     self.acks.retry_after_pause(ask, |confirmed| confirmed.result.is_known())
                 );
                 let result = here?.and(confirmed.result);
@@ -95,10 +95,10 @@ impl Server {
                 let tenant = self.context.federation().and_then(|federation| federation.tenant(caller));
                 if let Some(tenant) = tenant.filter(|_| !result.is_known()) {
                     // A node that cannot be reached may have a copy.
-                    let by = Requester::federation(&tenant);
-                    let unconfirmed = self.acks.unconfirmed(mailbox, &confirmed, by).await?;
+                    let by = Requester::Cluster(tenant);
+                    let unconfirmed = self.acks.unconfirmed(ack.mailbox, &confirmed, by).await?;
                     if !unconfirmed.is_empty() {
-                        self.acks.write_tombstone(mailbox, message, &unconfirmed.stores, author).await?;
+                        self.acks.write_tombstone(ack, &unconfirmed.stores).await?;
                     }
                 }
                 Ok(ack_reply(result))

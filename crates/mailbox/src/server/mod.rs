@@ -16,7 +16,7 @@ use super::acks::Acks;
 use super::context::Context;
 use super::delivery::Delivery;
 use super::local_store::LocalStore;
-use super::nodes::{AckResult, MAX_ACK_BATCH, Nodes, Remote, convert};
+use super::nodes::{Ack, AckResult, MAX_ACK_BATCH, Nodes, Remote, convert};
 use super::offload::Offload;
 use super::parts::Parts;
 use super::purges::{Purges, Subject};
@@ -86,7 +86,7 @@ impl FrameHandler for Handler {
             body => {
                 let (this, from) = (self.0.clone(), from.clone());
                 let requester = Remote::Node(from.clone());
-                self.0.spawn_with(
+                self.0.spawn(
                     move |reply| links.reply(&from, ask, reply),
                     |reply| async move { this.answer_node(&requester, body, reply).await },
                 );
@@ -138,10 +138,8 @@ impl MailboxHandler for Server {
 }
 
 impl Server {
-    pub fn new(parts: &Parts, access: &Arc<AccessControl>, offload: &Arc<Offload>) -> Arc<Self> {
+    pub fn new(parts: &Parts, access: Arc<AccessControl>, offload: Arc<Offload>) -> Arc<Self> {
         let Parts { context, store, nodes, purges, acks, refused, delivery, .. } = parts.clone();
-        let access = access.clone();
-        let offload = offload.clone();
         let permits = Arc::new(Semaphore::new(MAX_REQUESTS));
         let [holds, known] = [1, 2].map(|statements| Gathering::new(&context.supervisor, statements));
         Arc::new(Self {
@@ -160,17 +158,8 @@ impl Server {
         })
     }
 
-    /// Runs a request in its own task, so that it does not block the link, and replies.
-    fn spawn(
-        &self,
-        reply: impl FnOnce(reply::Body) + Send + 'static,
-        work: impl Future<Output = Result<reply::Body, StoreError>> + Send + 'static,
-    ) {
-        self.spawn_with(reply, |reply| async move { reply(work.await.unwrap_or_else(failed)) });
-    }
-
-    /// Like [`Server::spawn`], for a task that sends the reply itself.
-    fn spawn_with<R: FnOnce(reply::Body), F: Future<Output = ()> + Send + 'static>(
+    /// Runs a request in its own task, so that it does not block the link. The task is given `reply` to send the reply.
+    fn spawn<R: FnOnce(reply::Body), F: Future<Output = ()> + Send + 'static>(
         &self,
         reply: R,
         task: impl FnOnce(R) -> F,
@@ -241,18 +230,17 @@ impl Server {
     async fn answer_ack(&self, ack: &MailAck) -> Result<reply::Body, StoreError> {
         let decoded = decode_ack(ack).filter(|_| ack.further.len() < MAX_ACK_BATCH);
         let further: Option<Vec<_>> = ack.further.iter().copied().map(convert::message_from).collect();
-        let Some(((mailbox, first, receipts), further)) = decoded.zip(further) else { return Ok(malformed()) };
-        let author = ack.author.as_ref();
-        if self.acks.is_void(author).await? {
+        let Some((first, further)) = decoded.zip(further) else { return Ok(malformed()) };
+        if self.acks.is_void(first.author).await? {
             return Ok(done(0));
         }
-        let acknowledge = |message| self.acks.acknowledge(mailbox, message, receipts, author);
+        let acknowledge = |message| self.acks.acknowledge(Ack { message, ..first });
         if further.is_empty() {
-            return Ok(ack_reply(acknowledge(first).await?));
+            return Ok(ack_reply(acknowledge(first.message).await?));
         }
         // Use `join_all`, not `try_join_all`: one failure must not cancel the other acknowledgments after they have
         // deleted their blobs but before they have sent their receipts.
-        let results = join_all(std::iter::once(first).chain(further).map(acknowledge)).await;
+        let results = join_all(std::iter::once(first.message).chain(further).map(acknowledge)).await;
         let results = results.into_iter().map(|result| result.map(Done::from)).collect::<Result<_, _>>()?;
         Ok(reply::Body::MailAcked(MailAcked { results }))
     }
@@ -300,13 +288,14 @@ impl Server {
     }
 }
 
-fn decode_ack(ack: &MailAck) -> Option<(MailboxKey, MessageKey, Receipts)> {
+fn decode_ack(ack: &MailAck) -> Option<Ack<'_>> {
     let receipts = match ack {
         MailAck { quiet: true, .. } => Receipts::None,
         MailAck { received: true, .. } => Receipts::Received,
         MailAck { .. } => Receipts::Delivered,
     };
-    Some((convert::mailbox_from(&ack.mailbox)?, convert::message_from(ack.message)?, receipts))
+    let (mailbox, message) = (convert::mailbox_from(&ack.mailbox)?, convert::message_from(ack.message)?);
+    Some(Ack { mailbox, message, receipts, author: ack.author.as_ref() })
 }
 
 fn decode_holds(holds: &MailHolds) -> Vec<MailboxKey> {

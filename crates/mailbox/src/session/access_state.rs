@@ -7,6 +7,7 @@ use tokio::sync::OnceCell;
 
 use super::{MailboxKind, Session};
 use crate::ClusterName;
+use crate::refusal::BlobRefusal;
 use waystation_runtime::outbox::Timing;
 
 /// Maximum number of receipts that are queued until the session's access is decided.
@@ -140,6 +141,15 @@ impl Session {
                 return access == Access::Granted;
             }
             decided.await;
+        }
+    }
+
+    /// Like [`Session::may_read`], with the reason for which a request that needs access is refused.
+    pub async fn require_access(&self, kind: MailboxKind) -> Result<(), BlobRefusal> {
+        match self.may_read(kind).await {
+            true => Ok(()),
+            false if self.is_denied(kind) => Err(BlobRefusal::Unproven),
+            false => Err(BlobRefusal::AccessUnknown),
         }
     }
 

@@ -31,39 +31,36 @@ impl Backlog {
     /// Begins a new backlog, unless the client still waits for the report on the last one. A blob that was too large is
     /// not read again, so that gap remains.
     pub fn restart(&mut self) {
-        if self.phase == Phase::Reported {
-            (self.phase, self.is_unavailable) = (Phase::Requested, false);
+        if self.advance(Phase::Reported, Phase::Requested) {
+            self.is_unavailable = false;
         }
     }
 
     /// Returns true, once for each backlog, if its holders must be searched for now.
     pub fn begin_search(&mut self) -> bool {
-        let is_due = self.phase == Phase::Requested;
-        if is_due {
-            self.phase = Phase::Searching;
-        }
-        is_due
+        self.advance(Phase::Requested, Phase::Searching)
     }
 
     /// Records that the search for holders is over.
     pub fn end_search(&mut self) {
-        if self.phase == Phase::Searching {
-            self.phase = Phase::SearchEnded;
-        }
+        self.advance(Phase::Searching, Phase::SearchEnded);
     }
 
     pub fn begin_pass(&mut self) {
-        if self.phase == Phase::SearchEnded {
-            self.phase = Phase::Reading;
-        }
+        self.advance(Phase::SearchEnded, Phase::Reading);
     }
 
     /// Ends a delivery pass. Returns true, only once, if `CaughtUp` should be sent now. A pass that began during the
     /// search does not count, because it may have missed a holder.
     pub fn end_pass(&mut self) -> bool {
-        let is_due = self.phase == Phase::Reading;
+        self.advance(Phase::Reading, Phase::Reported)
+    }
+
+    /// Enters the phase `to` if the backlog is in the phase `from`, and returns whether it was.
+    fn advance(&mut self, from: Phase, to: Phase) -> bool {
+        let is_due = self.phase == from;
         if is_due {
-            self.phase = Phase::Reported;
+            self.phase = to;
         }
         is_due
     }

@@ -91,6 +91,11 @@ impl Registry {
         shard.iter().flat_map(own).collect()
     }
 
+    /// Returns all sessions, locking one shard at a time.
+    pub fn all(&self) -> impl Iterator<Item = Arc<Session>> {
+        (0..SHARDS).flat_map(|shard| self.in_shard(shard))
+    }
+
     fn shard(&self, key: &MailboxKey) -> &Mutex<HashMap<MailboxKey, Sessions>> {
         &self.shards[usize::from(key.0[0]) % SHARDS]
     }
