@@ -168,9 +168,10 @@ mod tests {
 
     #[tokio::test]
     async fn an_unreachable_node_is_a_failure() {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = local_url(listener.local_addr().unwrap());
-        drop(listener);
+        // A port that is bound but does not listen refuses connections, and no other test can take it.
+        let closed = tokio::net::TcpSocket::new_v4().unwrap();
+        closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let url = local_url(closed.local_addr().unwrap());
         let reason = format!("{:#}", check(&url, Probe::Health).await.unwrap_err());
         assert!(reason.contains("check that it is running"), "{reason}");
     }

@@ -311,8 +311,10 @@ mod tests {
 
     #[tokio::test]
     async fn an_unreachable_relay_is_an_error_with_its_own_code() {
-        let (url, mut floor) = running_floor().await;
-        floor.shutdown().await;
+        // A port that is bound but does not listen refuses connections, and no other test can take it.
+        let closed = tokio::net::TcpSocket::new_v4().unwrap();
+        closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let url = format!("ws://{}", closed.local_addr().unwrap()).parse().unwrap();
         let error = AgentClient::connect(&url, ConnectOptions::IDLE).await.unwrap_err();
         assert_eq!(error.code(), "CONNECT_FAILED", "{error}");
     }

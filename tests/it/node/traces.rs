@@ -178,9 +178,10 @@ async fn the_spans_of_a_message_form_one_trace_across_nodes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unreachable_collector_does_not_delay_a_shutdown() {
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let endpoint = format!("http://{}", listener.local_addr().unwrap());
-    drop(listener);
+    // A port that is bound but does not listen refuses connections, and no other test can take it.
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let endpoint = format!("http://{}", closed.local_addr().unwrap());
     let traces = start(&endpoint, "node-1");
     with_default(Registry::default().with(traces.layer()), || {
         tracing::upstream::info_span!(target: "waystation::vault", "accept").in_scope(|| ());

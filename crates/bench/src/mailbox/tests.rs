@@ -200,8 +200,10 @@ async fn blobs_without_an_answer_are_counted_as_timed_out() {
 
 #[tokio::test]
 async fn an_unreachable_relay_is_named_in_the_error() {
-    let (url, mut relay) = relay(Answers::Stored).await;
-    relay.shutdown().await;
+    // A port that is bound but does not listen refuses connections, and no other test can take it.
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let url = format!("ws://{}", closed.local_addr().unwrap()).parse().unwrap();
     let error = load(&url).run().await.unwrap_err().to_string();
     assert!(error.starts_with("client 0:") && error.contains("is the relay running?"), "{error}");
 }
