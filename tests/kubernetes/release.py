@@ -9,6 +9,8 @@ from tests.kubernetes.shell import get, run
 NAME = "relay-waystation"
 IMAGE = {"repository": "registry.example/waystation", "tag": "v1"}
 UPGRADE = "helm upgrade relay helm/waystation --values values.yaml"
+# Helm 4's default way to wait can stop watching before it has seen a resource, and then fail because it still exists.
+UNINSTALL = "helm uninstall --wait=legacy --cascade foreground"
 ROLLOUT = f"kubectl rollout status statefulset/{NAME}"
 BLOBS_PER_POD = 10
 READ_SECONDS = 60
@@ -17,7 +19,7 @@ READ_SECONDS = 60
 async def remove():
     """Removes the release with its data, whichever tool has applied it."""
     await run(f"""
-        helm uninstall relay --wait --cascade foreground --ignore-not-found
+        {UNINSTALL} relay --ignore-not-found
         kubectl delete sts,job,svc,pdb,sa,role,rolebinding,pvc --selector app.kubernetes.io/instance=relay
         kubectl delete secret {NAME}-cluster {NAME}-admin --ignore-not-found""")
 

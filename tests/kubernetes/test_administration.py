@@ -126,19 +126,19 @@ async def test_missing_image():
     await refused("helm test other --timeout 20s")
     reason = await refused("kubectl logs other-waystation-test")
     assert "pull" in reason, reason
-    await run("helm uninstall other --wait --cascade foreground; kubectl delete pod other-waystation-test")
+    await run(f"{release.UNINSTALL} other; kubectl delete pod other-waystation-test")
 
 
 async def test_install_again():
     """A new release with fewer nodes than there are claims is refused. With all, it has all blobs."""
     written = await release.store_at_each_pod()
-    await run("helm uninstall relay --wait --cascade foreground")
+    await run(f"{release.UNINSTALL} relay")
     assert not (await get("pods"))["items"]
     message = await refused("helm install relay helm/waystation --values values.yaml --set replicaCount=1")
     assert f"data-{NAME}-1, data-{NAME}-2; set it to 3" in message, message
     await run(printed("Install", 1))
     await release.read(written, await release.service())
-    await run("helm uninstall relay --wait --cascade foreground")
+    await run(f"{release.UNINSTALL} relay")
 
 
 async def regions_deliver():
