@@ -10,16 +10,12 @@ PYTEST := $(PYTHON) pytest
 WITH_LATEST := BINARY=$$(scripts/tools/binary.sh) && export BINARY &&
 WITH_OPTIMISED = export BINARY="$(or $(BINARY),$(TARGET_DIR)/release/waystation)" &&
 OPTIMISED := $(if $(BINARY),,build)
-POSTGRES := scripts/tools/postgres.sh
 PROFILE := release
 TESTS := all
 # With more than four tests on each core, nodes wait so long for the CPU that their timeouts expire. The upper limit is
 # that of .cargo/config.toml.
 RUST_TEST_THREADS ?= $(shell cores=$$(nproc 2>/dev/null || sysctl -n hw.ncpu) && echo $$((cores < 4 ? 4 * cores : 16)))
 FUZZ_SECONDS ?= 60
-TORTURE_ROUNDS ?= 50
-FAILOVER_ROUNDS ?= 30
-EVACUATION_BINDINGS ?= 100000
 NEMESIS_SETUP ?= cluster
 NEMESIS_LOAD ?= protocol
 NEMESIS_SEED ?= 1
@@ -175,7 +171,7 @@ release-test: ## test the release steps against a local registry (needs root)
 	tests/release/run.sh
 
 ##@ Long tests and benchmarks
-.PHONY: nemesis disasters soak crowd overload fill torture failovers evacuation moves upgrade client-upgrade push-burst image-test fuzz performance bench client-bench attachment-bench
+.PHONY: nemesis disasters soak crowd overload fill upgrade client-upgrade image-test fuzz performance bench client-bench attachment-bench
 
 nemesis: ## test a cluster under partitions and crashes (see tests/nemesis/README.md)
 	$(PYTHON) tests.nemesis --setup $(NEMESIS_SETUP) --load $(NEMESIS_LOAD) \
@@ -200,28 +196,12 @@ overload: $(OPTIMISED) ## measure a cluster at five times its capacity, as root 
 fill: $(OPTIMISED) ## measure how full a cluster gets when all clients write through one node (FILL_OPTIONS)
 	$(WITH_OPTIMISED) $(PYTHON) tests.fill $(FILL_OPTIONS)
 
-torture: ## test that no blob is lost as nodes crash, join and leave (TORTURE_ROUNDS)
-	TORTURE_ROUNDS=$(TORTURE_ROUNDS) scripts/test.sh --test it mailbox::torture -- --nocapture --test-threads 1
-
-failovers: ## test that no blob is lost when PostgreSQL fails over (FAILOVER_ROUNDS)
-	FAILOVER_ROUNDS=$(FAILOVER_ROUNDS) scripts/test.sh --test it postgres::failover -- --nocapture --test-threads 1
-
-evacuation: ## test the evacuation of a node with many records (EVACUATION_BINDINGS)
-	EVACUATION_BINDINGS=$(EVACUATION_BINDINGS) scripts/test.sh --test it cluster::evacuation -- --nocapture --test-threads 1
-
-moves: ## test moving the last release's data into PostgreSQL and out again
-	$(POSTGRES)
-	scripts/with-release.sh postgres::round_trip
-
-upgrade: ## test a rolling upgrade from the last release, and the rollback (RELEASE)
-	$(POSTGRES)
+upgrade: ## test a rolling upgrade from the last release, and the rollback
+	scripts/tools/postgres.sh
 	scripts/with-release.sh ::upgrade:: a_node_is_rolled_back
 
-client-upgrade: ## test the JavaScript library beside each of its releases, at old and new nodes
+client-upgrade: ## test the JavaScript library beside its last release, at old and new nodes
 	scripts/client-upgrade.sh
-
-push-burst: ## test that 150 pushes at once all pass the rate limit of ntfy (BURST_SUBJECTS)
-	BURST=whole scripts/providers.sh ntfy
 
 image-test: ## compile both images from source, and test the Compose cluster and Railway's image
 	$(PYTEST) tests/containers --from-source
@@ -252,25 +232,3 @@ screenshot: ## retake the manual's pictures of the console
 
 version: ## copy the version from Cargo.toml to Cargo.lock, the chart and the library
 	@scripts/version.sh --write
-
-##@ Release steps (see docs/contributing/releasing.md)
-# They take TAG and REPOSITORY. scripts/release.sh lists their other variables.
-.PHONY: release-check release-packages release-library release-image release-publish release-announce
-
-release-check: ## check that TAG matches the version
-	scripts/release.sh check
-
-release-packages: ## build this architecture's tarball and Debian package into dist/
-	scripts/release.sh packages
-
-release-library: ## pack the JavaScript library into dist/
-	scripts/release.sh library
-
-release-image: ## build and push this architecture's image
-	scripts/release.sh image
-
-release-publish: ## push the multi-architecture image and the chart, and write checksums
-	scripts/release.sh publish
-
-release-announce: ## create the GitHub release from the files in dist/
-	scripts/release.sh announce

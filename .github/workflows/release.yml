@@ -25,7 +25,7 @@ jobs:
       - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - run: make release-check
+      - run: scripts/release.sh check
 
   # Nothing is pushed or published before all suites have passed.
   suites:
@@ -76,8 +76,9 @@ jobs:
         with:
           name: macos-${{ runner.arch }}
           path: target/macos
-      - run: make release-packages MACOS_CLIENT=target/macos/waystation
+      - run: scripts/release.sh packages
         env:
+          MACOS_CLIENT: target/macos/waystation
           # The clone belongs to the runner's user, and the container runs as root.
           GIT_CONFIG_COUNT: 1
           GIT_CONFIG_KEY_0: safe.directory
@@ -97,7 +98,7 @@ jobs:
       - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - run: make release-library
+      - run: scripts/release.sh library
       - uses: actions/upload-artifact@v7
         with:
           name: packages-library
@@ -122,7 +123,7 @@ jobs:
         with:
           name: packages-${{ runner.arch }}
           path: dist
-      - run: make release-image
+      - run: scripts/release.sh image
         env:
           REGISTRY_PASSWORD: ${{ github.token }}
 
@@ -142,10 +143,10 @@ jobs:
           pattern: packages-*
           merge-multiple: true
           path: dist
-      - run: make release-publish
+      - run: scripts/release.sh publish
         env:
           REGISTRY_PASSWORD: ${{ github.token }}
-      - run: make release-announce
+      - run: scripts/release.sh announce
         env:
           GH_TOKEN: ${{ github.token }}
 
