@@ -48,6 +48,7 @@ if [ -n "${SOURCE_URL:-}" ]; then
 fi
 cp deploy/systemd/waystation.service "$work/source/debian/"
 cp "$BINARY" "$work/source/waystation"
+cp CHANGELOG.md "$work/source/"
 changelog >"$work/source/debian/changelog"
 scripts/notices.sh "$work/source/NOTICES"
 "$BINARY" settings | awk -f deploy/debian/settings.awk >"$work/source/waystation.toml"

@@ -3,7 +3,7 @@
 # docs/contributing/releasing.md says how. Each refuses a tag that differs from the version.
 #
 # usage: TAG=v1.2.3 REPOSITORY=OWNER/NAME release.sh STEP
-#   check      only compare the tag with the version
+#   check      only compare the tag with the version, and look for its section in CHANGELOG.md
 #   packages   write the tarballs and the Debian package of this machine's architecture into DIST
 #   library    write the packed JavaScript library into DIST; it goes to no registry
 #   image      build the image of this machine's architecture from its tarball, start it, and push it
@@ -80,7 +80,11 @@ release_files() {
     basename "$chart"
 }
 
-step_check() { say "$TAG of $SOURCE_URL becomes $image:$version"; }
+step_check() {
+    # A pre-release shares the section of the version that it leads to.
+    grep -qxF "## ${version%%-*}" CHANGELOG.md || fail "CHANGELOG.md has no section '## ${version%%-*}'"
+    say "$TAG of $SOURCE_URL becomes $image:$version"
+}
 
 # Checks the Linux binary $2, and puts it into the folder of the tarball $1.
 add_binary() {
@@ -93,7 +97,7 @@ add_binary() {
 # Adds the licences to the folder of the tarball $1, and packs it. Further arguments are for notices.sh.
 pack() {
     scripts/notices.sh "${@:2}" "$work/$1/NOTICES"
-    cp LICENSE README.md "$work/$1/"
+    cp LICENSE README.md CHANGELOG.md "$work/$1/"
     mkdir -p "$dist"
     # The same files give the same tarball, byte for byte.
     tar --create --directory "$work" --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner \
@@ -195,8 +199,9 @@ step_announce() {
     cd "$dist"
     sha256sum --check --quiet SHA256SUMS
     gh release create "$TAG" "${files[@]}" SHA256SUMS --repo "$SOURCE_URL" --verify-tag "${kind[@]}" \
-        --title "Waystation $version" --generate-notes \
-        --notes "Image: \`$image:$version\`. Chart: \`oci://$image/charts/waystation\`, version $version."
+        --title "Waystation $version" --notes "Read the [changelog]($SOURCE_URL/blob/$TAG/CHANGELOG.md) before you upgrade.
+
+Image: \`$image:$version\`. Chart: \`oci://$image/charts/waystation\`, version $version."
 }
 
 declare -F "step_${1:-}" >/dev/null || fail "usage: release.sh check|packages|library|image|publish|announce"

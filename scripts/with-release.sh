@@ -1,20 +1,23 @@
 #!/usr/bin/env bash
-# Runs integration tests that start an earlier release beside this version, or prints the path of that release's binary.
+# Runs integration tests that start the last release beside this version.
 #
 # The release is built once from the history of this repository, unless WAYSTATION_RELEASED names its binary.
 #
-# usage: [RELEASE=0.2.0 | RELEASE_COMMIT=COMMIT | WAYSTATION_RELEASED=FILE] with-release.sh TESTS… | --print
-#   RELEASE   a release from the table in docs/upgrades.md, or `oldest` [default: the last one]
+# usage: [RELEASE=0.1.0 | RELEASE_COMMIT=COMMIT | WAYSTATION_RELEASED=FILE] with-release.sh TESTS… | --print | --commit
+#   --print    only print the path of the release's binary
+#   --commit   only print the release's commit
+#   RELEASE    a release in CHANGELOG.md; an earlier one serves to write the samples in tests/stored [default: the last]
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/tools/paths.sh
 
 fail() { printf 'with-release: %s\n' "$*" >&2; exit 1; }
 
+# A version that is not released yet has a heading but no commit.
 commit_of_release() {
-    awk -F '[|` ]+' -v wanted="${RELEASE:-}" '
-        /^\| [0-9][^ ]* \| `/ && (wanted == "oldest" || !commit && (wanted == "" || $2 == wanted)) { commit = $3 }
-        END { print commit }' docs/upgrades.md
+    awk -F '[` ]' -v wanted="${RELEASE:-}" '
+        /^## / { version = $2 }
+        /^Commit `/ && (wanted == "" || version == wanted) { print $3; exit }' CHANGELOG.md
 }
 
 # The release reuses the dependencies that this version has compiled, but its binary goes to another folder. Cargo keeps
@@ -39,11 +42,15 @@ build_release() (
     mv "$WAYSTATION_RELEASED.$$" "$WAYSTATION_RELEASED"
 )
 
-[ $# -gt 0 ] || fail "usage: with-release.sh TESTS… | --print"
+[ $# -gt 0 ] || fail "usage: with-release.sh TESTS… | --print | --commit"
+commit=$(commit_of_release)
+[ -z "${RELEASE_COMMIT:-}" ] || commit=$(git rev-parse --short=8 --verify "$RELEASE_COMMIT^{commit}")
+[ -n "$commit" ] || fail "CHANGELOG.md names no commit for the release ${RELEASE:-}"
+if [ "$1" = --commit ]; then
+    printf '%s\n' "$commit"
+    exit
+fi
 if [ -z "${WAYSTATION_RELEASED:-}" ]; then
-    commit=$(commit_of_release)
-    [ -z "${RELEASE_COMMIT:-}" ] || commit=$(git rev-parse --short=8 --verify "$RELEASE_COMMIT^{commit}")
-    [ -n "$commit" ] || fail "docs/upgrades.md does not list the release ${RELEASE:-}"
     WAYSTATION_RELEASED=$cache/waystation-$commit
     [ -x "$WAYSTATION_RELEASED" ] || build_release >&2
 fi
@@ -52,10 +59,5 @@ if [ "$1" = --print ]; then
     exit
 fi
 export WAYSTATION_RELEASED
-# The first releases have no PostgreSQL.
-left_out=()
-"$WAYSTATION_RELEASED" help postgres-schema >/dev/null 2>&1 || left_out=(--skip ::on_postgres)
-# Releases before 0.3.0 have neither blocks nor erasures.
-"$WAYSTATION_RELEASED" help admin erase >/dev/null 2>&1 || left_out+=(--skip federation::upgrade::)
 scripts/prepare.sh
-cargo test --test it -- "$@" --include-ignored --nocapture --test-threads "$(nproc)" "${left_out[@]}"
+cargo test --test it -- "$@" --include-ignored --nocapture --test-threads "$(nproc)"

@@ -1,5 +1,4 @@
-# A push or a pull request gets the quick tier of .ci/run. Every night, on request and before a release, all suites run,
-# with a rolling upgrade from the oldest release as well as the last.
+# A push or a pull request gets the quick tier of .ci/run. Every night, on request and before a release, all suites run.
 name: CI
 
 on:

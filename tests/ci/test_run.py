@@ -46,7 +46,7 @@ def run(clone, command):
         ("BROKEN='make console' .ci/run", 0, r"passed +regions +\d+ s, +\d+ s of CPU"),
         ("BROKEN='make upgrade' .ci/run all", 0, "passed +console"),
         ("BROKEN='make console' .ci/run all", 1, "FAILED +console"),
-        ("BROKEN='make upgrade' .ci/run oldest-release", 1, "FAILED +oldest-release"),
+        ("BROKEN='make upgrade' .ci/run releases", 1, "FAILED +upgrade"),
         ("BROKEN='make test' .ci/run test console", 1, "passed +console"),
         # Neither a later command of the suite, nor the background, nor an old binary hides a failure.
         ("BROKEN=version.sh .ci/run version", 1, "FAILED +version"),

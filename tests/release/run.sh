@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Run the make targets of .github/workflows/release.yml against a registry on loopback, and check what they publish.
+# Run the steps of .github/workflows/release.yml against a registry on loopback, and check what they publish.
 #
 # The files of the other architecture are stand-ins, and so is gh. The relay stands in for the small clients.
 # Needs root on Debian 12, or a Docker Engine and apt-get.
@@ -91,21 +91,22 @@ start_registry
 image=$REGISTRY/some-owner/relay
 logged_in docker login --username "$REGISTRY_USER" --password-stdin "$REGISTRY" <<<"$REGISTRY_PASSWORD" >/dev/null 2>&1
 
-check "the tag of the version is taken" make release-check
+check "the tag of the version is taken" scripts/release.sh check
 for step in check packages library image publish announce; do
-    check "$step refuses another tag" is_refused "needs the tag $TAG" make "release-$step" TAG=v9.8.7
+    check "$step refuses another tag" is_refused "needs the tag $TAG" env TAG=v9.8.7 scripts/release.sh "$step"
 done
 
 # glibc has had this function since 2.36.
 cc -x c -o "$work/too-new" - <<<'unsigned arc4random(void); int main(void) { return arc4random(); }'
 for variable in CLIENT BINARY; do
     check "a $variable that Red Hat 9 cannot load is refused" is_refused "needs GLIBC_2.36" \
-        make release-packages "$variable=$work/too-new"
+        env "$variable=$work/too-new" scripts/release.sh packages
 done
 
 package=$DIST/waystation_${version}_$own.deb
-check "the packages are built" make release-packages
+check "the packages are built" scripts/release.sh packages
 check "the tarball has the licences" prints /NOTICES tar --list --file "$DIST/waystation-$version-linux-$own.tar.gz"
+check "and the changelog" prints /CHANGELOG.md tar --list --file "$DIST/waystation-$version-linux-$own.tar.gz"
 for system in linux macos; do
     client=waystation-client-$version-$system-$own
     tar --extract --file "$DIST/$client.tar.gz" --directory "$work"
@@ -115,23 +116,24 @@ for system in linux macos; do
 done
 check "the Debian package has the version" prints "${version/-/\~}" dpkg-deb --field "$package" Version
 check "the Debian package names the repository" prints "$SERVER/$REPOSITORY" dpkg-deb --field "$package" Homepage
-check "the image is pushed" make release-image
+check "the Debian package has the changelog" prints /CHANGELOG.md dpkg-deb --contents "$package"
+check "the image is pushed" scripts/release.sh image
 
-check "half a release is refused" is_refused "linux-$other.tar.gz" make release-publish
+check "half a release is refused" is_refused "linux-$other.tar.gz" scripts/release.sh publish
 check "and leaves no image of the version" is_refused "no such manifest" \
     logged_in docker manifest inspect --insecure "$image:$version"
 
 touch "$DIST/waystation-$version-linux-$other.tar.gz" "$DIST/waystation_${version}_$other.deb"
-check "a release without a client is refused" is_refused "macos-$other.tar.gz" make release-publish
+check "a release without a client is refused" is_refused "macos-$other.tar.gz" scripts/release.sh publish
 touch "$DIST/waystation-client-$version"-{linux,macos}-"$other.tar.gz"
 push_stand_in "$image:$version-$other" "$other"
 library=waystation-client-$version.tgz
-check "a release without the library is refused" is_refused "$library" make release-publish
-check "the library is packed" make release-library
+check "a release without the library is refused" is_refused "$library" scripts/release.sh publish
+check "the library is packed" scripts/release.sh library
 for file in dist/index.js dist/index.d.ts README.md LICENSE; do
     check "the library has $file" tar --list --file "$DIST/$library" "package/$file"
 done
-check "the release is published" make release-publish
+check "the release is published" scripts/release.sh publish
 for architecture in amd64 arm64; do
     check "the image is there for $architecture" prints "\"architecture\": \"$architecture\"" \
         logged_in docker manifest inspect --insecure "$image:$version"
@@ -147,8 +149,8 @@ mkdir "$work/bin"
 ln -s /bin/echo "$work/bin/gh"
 export PATH=$work/bin:$PATH
 check "gh is given the files" prints "$library waystation-$version.tgz SHA256SUMS --repo $SERVER/$REPOSITORY" \
-    make release-announce
+    scripts/release.sh announce
 echo >>"$package"
-check "a changed file is not announced" is_refused "did NOT match" make release-announce
+check "a changed file is not announced" is_refused "did NOT match" scripts/release.sh announce
 
 printf '%d passed, 0 failed\n' "$passed"

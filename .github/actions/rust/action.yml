@@ -16,7 +16,7 @@ runs:
         # With this folder, .ci/run builds in the clone.
         mkdir -p target/debug
     # Every job compiles our crates anew, so the programs in `deps`, which are large, are not kept. The last path has
-    # the builds of earlier releases, which docs/upgrades.md names.
+    # the build of the last release, which changes only when the version in Cargo.toml does.
     - uses: actions/cache@v5
       with:
         path: |
@@ -28,4 +28,4 @@ runs:
           ~/.cache/waystation/waystation-*
         key: >-
           ${{ inputs.job }}-${{ env.RUSTUP_TOOLCHAIN }}-${{
-          hashFiles('Cargo.*', '.cargo/*', 'crates/*/Cargo.toml', 'crates/rocksdb/**', 'docs/upgrades.md') }}
+          hashFiles('Cargo.*', '.cargo/*', 'crates/*/Cargo.toml', 'crates/rocksdb/**') }}
