@@ -11,7 +11,7 @@ use tonic::Status;
 
 use waystation_crypto::identity::ClientId;
 use waystation_domain::mailbox::SenderKey;
-use waystation_domain::spelling::unquoted;
+pub(super) use waystation_domain::spelling::unquoted as tidy;
 use waystation_security::blocklist::Target;
 use waystation_security::limiter::DigestKey;
 use waystation_security::subject::MAX_SUBJECT_BYTES;
@@ -116,11 +116,6 @@ fn digest_of(target: Target) -> Option<DigestKey> {
         Target::Network(network) => (network.prefix_len() == single_client_prefix(network.addr()))
             .then(|| DigestKey::of_address(network.addr().into())),
     }
-}
-
-/// Removes the white space, quotes and byte-order mark that come with pasted text.
-pub(super) fn tidy(text: &str) -> &str {
-    unquoted(text.trim_start_matches('\u{feff}').trim())
 }
 
 /// Parses a public key in any spelling, which includes the libp2p peer id of an Ed25519 key.

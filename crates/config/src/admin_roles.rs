@@ -4,7 +4,7 @@ use super::error::ConfigError;
 use super::values::Values;
 use super::{check, parse, table};
 use waystation_domain::digest;
-use waystation_domain::spelling::unquoted;
+use waystation_domain::spelling::{trimmed, unquoted};
 use waystation_security::reload::Reloaded;
 
 /// Longest name, in bytes.
@@ -45,7 +45,7 @@ fn grants(file: &[u8]) -> Result<Vec<AdminGrant>, String> {
 
 fn grant(line: &str) -> Result<Option<AdminGrant>, &'static str> {
     let mut is_quoted = false;
-    let words = line.trim_start_matches('\u{feff}').split(|letter: char| {
+    let words = trimmed(line).split(|letter: char| {
         is_quoted ^= matches!(letter, '"' | '“' | '”');
         letter.is_whitespace() && !is_quoted
     });

@@ -1,13 +1,18 @@
-//! Reads values as people type and paste them, in settings and on the command line: in quotes, after a byte-order
-//! mark, and with the units of other programs. Only unambiguous spellings are accepted. `512m` is not one, because some
-//! programs read it as a power of ten and others as a power of two.
+//! Reads values as people type and paste them, in settings and on the command line: in quotes, and with the units of
+//! other programs. Only unambiguous spellings are accepted. `512m` is not one, because some programs read it as a power
+//! of ten and others as a power of two.
 
-const MARK: char = '\u{feff}';
+use std::time::Duration;
+
+use bytesize::ByteSize;
+use jiff::fmt::friendly::SpanParser;
+
 const QUOTES: [(char, char); 4] = [('"', '"'), ('\'', '\''), ('\u{201c}', '\u{201d}'), ('\u{2018}', '\u{2019}')];
 
-/// Removes a leading byte-order mark and surrounding white space.
+/// Removes surrounding white space. A variable that a shell or Kubernetes has filled from a file begins with the
+/// byte-order mark of that file, which is no part of the value either.
 pub fn trimmed(text: &str) -> &str {
-    text.trim().trim_start_matches(MARK).trim()
+    text.trim().trim_start_matches('\u{feff}').trim()
 }
 
 /// Trims a value and removes quotes around it, because `docker run --env-file` and systemd pass quotes on.
@@ -26,86 +31,67 @@ pub fn bearer(credentials: &str) -> Option<&str> {
 
 /// Parses a whole number such as `100_000`. Helm writes a large one as `1.048576e+06`.
 pub fn count(text: &str) -> Option<u64> {
-    Decimal::read(text).filter(|(_, unit)| unit.trim().is_empty())?.0.exactly(1)
+    split_number(text).filter(|(_, rest)| rest.is_empty())?.0.parse().ok()
 }
 
 /// Parses a size such as `1.5GB` or `512MiB`, or a plain number of bytes.
 pub fn bytes(text: &str) -> Option<u64> {
-    count(text).or_else(|| {
-        let (number, unit) = Decimal::read(text)?;
-        let (bytes, is_whole) = number.times(bytes_in(&unit.trim().to_ascii_lowercase())?)?;
-        (is_whole || bytes > 0).then_some(bytes)
-    })
+    let (number, unit) = split_number(text)?;
+    let ByteSize(bytes) = match unit.trim_end().to_ascii_lowercase().as_str() {
+        "" => return number.parse().ok(),
+        "byte" | "bytes" => number.parse().ok()?,
+        unit if unit.ends_with(['b', 'i']) => format!("{number} {unit}").parse().ok()?,
+        _ => return None,
+    };
+    // bytesize saturates and rounds down. Neither may pass for a value, least of all for 0, which often lifts a limit.
+    (bytes < u64::MAX && (bytes > 0 || number == "0")).then_some(bytes)
 }
 
 /// Parses a time such as `30s` or `1h30m`, or a plain number of milliseconds.
 pub fn milliseconds(text: &str) -> Option<u64> {
-    count(text).or_else(|| duration(text))
+    count(text).or_else(|| whole_units(duration(text)?, Duration::from_millis(1)))
 }
 
 /// Parses a time that is a whole number of seconds, with or without a unit.
 pub fn seconds(text: &str) -> Option<u64> {
-    count(text).or_else(|| duration(text).filter(|time| time.is_multiple_of(1000)).map(|time| time / 1000))
+    count(text).or_else(|| whole_units(duration(text)?, Duration::from_secs(1)))
 }
 
 /// Returns the two meanings of a size such as `512m`, as an operator may write them.
 pub fn meanings(text: &str) -> Option<[String; 2]> {
-    let digits = text.strip_suffix(|last: char| "kmgtKMGT".contains(last))?;
-    let size = digits.trim_end();
-    let letter = text[digits.len()..].to_ascii_uppercase();
-    Decimal::read(size).filter(|(_, rest)| rest.is_empty())?;
-    let size = size.replace('_', "");
-    Some([format!("{size}{letter}B"), format!("{size}{letter}iB")])
+    let (size, letter) = split_number(text)?;
+    let letter = letter.to_ascii_uppercase();
+    matches!(&*letter, "K" | "M" | "G" | "T").then(|| [format!("{size}{letter}B"), format!("{size}{letter}iB")])
 }
 
-/// A decimal number: `digits` times ten to the power of `exponent`.
-struct Decimal {
-    digits: u64,
-    exponent: i32,
+/// Returns the number at the start of `text` and the rest. The number is written out without separators and exponent,
+/// which neither bytesize nor jiff reads.
+fn split_number(text: &str) -> Option<(String, &str)> {
+    let rest = text.trim_start_matches(|c: char| c.is_ascii_digit() || "_.eE+".contains(c));
+    let groups = Vec::from_iter(text.strip_suffix(rest)?.split('_'));
+    let number = groups.iter().all(|group| group.starts_with(|c: char| c.is_ascii_digit())).then(|| groups.concat())?;
+    let plain = match number.parse::<u64>() {
+        Ok(whole) => whole.to_string(),
+        Err(_) => number.parse::<f64>().ok()?.to_string(),
+    };
+    Some((plain, rest.trim_start()))
 }
 
-impl Decimal {
-    /// Reads the number at the start of `text`, and returns it with the rest.
-    fn read(text: &str) -> Option<(Self, &str)> {
-        let (whole, rest) = split_digits(text);
-        let (fraction, rest) = rest.strip_prefix('.').map_or(("", rest), split_digits);
-        let (power, rest) = match rest.strip_prefix(['e', 'E']) {
-            Some(power) => split_digits(power.strip_prefix('+').unwrap_or(power)),
-            None => ("0", rest),
-        };
-        let is_separated = whole.split('_').all(|part| !part.is_empty()) && !fraction.contains('_');
-        let digits = (whole.replace('_', "") + fraction).parse().ok().filter(|_| is_separated)?;
-        let exponent = power.parse::<i32>().ok()?.checked_sub(i32::try_from(fraction.len()).ok()?)?;
-        Some((Self { digits, exponent }, rest))
-    }
-
-    /// The number times `size`, and whether that is whole; if it is not, the fraction is dropped.
-    fn times(&self, size: u64) -> Option<(u64, bool)> {
-        let product = u128::from(self.digits) * u128::from(size);
-        let power = 10_u128.checked_pow(self.exponent.unsigned_abs())?;
-        let (whole, rest) =
-            if self.exponent < 0 { (product / power, product % power) } else { (product.checked_mul(power)?, 0) };
-        Some((u64::try_from(whole).ok()?, rest == 0))
-    }
-
-    /// The number times `size`, if that is whole.
-    fn exactly(&self, size: u64) -> Option<u64> {
-        self.times(size).filter(|(_, is_whole)| *is_whole).map(|(whole, _)| whole)
-    }
-}
-
-fn split_digits(text: &str) -> (&str, &str) {
-    text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '_').unwrap_or(text.len()))
-}
-
-/// Adds up a time such as `1.5 min` or `1h30m`, in milliseconds.
-fn duration(mut text: &str) -> Option<u64> {
-    let mut total = 0_u64;
+/// Adds up a time such as `1.5 min` or `1h30m`. Each part goes to jiff by itself, and days and weeks go as hours,
+/// because the chart's schema allows any order of the parts and a fraction in each.
+fn duration(text: &str) -> Option<Duration> {
+    let text = text.to_ascii_lowercase();
+    let (mut total, mut text) = (Duration::ZERO, text.as_str());
     loop {
-        let (number, rest) = Decimal::read(text)?;
-        let rest = rest.trim_start();
-        let (unit, rest) = rest.split_at(rest.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(rest.len()));
-        total = total.checked_add(number.exactly(milliseconds_in(&unit.to_ascii_lowercase())?)?)?;
+        let (number, unit) = split_number(text)?;
+        let rest = unit.trim_start_matches(|c: char| c.is_ascii_alphabetic());
+        let (unit, factor) = match unit.strip_suffix(rest)? {
+            "d" | "day" | "days" => ("h", 24),
+            "w" | "week" | "weeks" => ("h", 7 * 24),
+            unit => (unit, 1),
+        };
+        let part = SpanParser::new().parse_unsigned_duration(format!("{number}{unit}")).ok()?;
+        total = total.checked_add(part.checked_mul(factor)?)?;
         text = rest.trim_start();
         if text.is_empty() {
             return Some(total);
@@ -113,27 +99,9 @@ fn duration(mut text: &str) -> Option<u64> {
     }
 }
 
-fn bytes_in(suffix: &str) -> Option<u64> {
-    let powers = |base: u64, names: [&str; 4]| {
-        let power = names.iter().position(|name| *name == suffix)?;
-        base.checked_pow(u32::try_from(power).ok()? + 1)
-    };
-    let one = matches!(suffix, "b" | "byte" | "bytes").then_some(1);
-    one.or_else(|| powers(1000, ["kb", "mb", "gb", "tb"]))
-        .or_else(|| powers(1024, ["kib", "mib", "gib", "tib"]))
-        .or_else(|| powers(1024, ["ki", "mi", "gi", "ti"]))
-}
-
-fn milliseconds_in(suffix: &str) -> Option<u64> {
-    Some(match suffix {
-        "ms" | "msec" | "millisecond" | "milliseconds" => 1,
-        "s" | "sec" | "secs" | "second" | "seconds" => 1000,
-        "m" | "min" | "mins" | "minute" | "minutes" => 60_000,
-        "h" | "hr" | "hrs" | "hour" | "hours" => 3_600_000,
-        "d" | "day" | "days" => 86_400_000,
-        "w" | "week" | "weeks" => 604_800_000,
-        _ => return None,
-    })
+fn whole_units(time: Duration, unit: Duration) -> Option<u64> {
+    let (time, unit) = (time.as_nanos(), unit.as_nanos());
+    u64::try_from(time / unit).ok().filter(|_| time.is_multiple_of(unit))
 }
 
 #[cfg(test)]

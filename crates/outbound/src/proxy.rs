@@ -3,15 +3,13 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt;
-use std::net::IpAddr;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::{HeaderValue, Uri};
-use ipnet::IpNet;
+use hyper_util::client::proxy::matcher::Matcher;
 use percent_encoding::percent_decode_str;
 
-use super::resolver::{is_in_domain, literal};
 use waystation_domain::spelling::unquoted;
 
 /// A proxy, and the hosts that are called without it.
@@ -22,6 +20,7 @@ pub struct Proxy {
     pub(super) authorization: Option<HeaderValue>,
     /// The value of `NO_PROXY`, in lower case.
     exceptions: String,
+    matcher: Matcher,
 }
 
 impl Proxy {
@@ -47,34 +46,26 @@ impl Proxy {
     #[must_use]
     pub fn parse(url: &str, exceptions: &str) -> Option<Self> {
         let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
+        // `Matcher` would end a password at an `@`, `/` or `#`, and take a part of it for the host, which is logged.
         let (user, host) = rest.rsplit_once('@').map_or((None, rest), |(user, host)| (Some(user), host));
         let uri: Uri = format!("{}://{host}", scheme.to_ascii_lowercase()).parse().ok()?;
         let authorization = user.and_then(|user| {
             let pair = if user.contains(':') { user.to_owned() } else { format!("{user}:") };
             format!("Basic {}", STANDARD.encode(percent_decode_str(&pair).collect::<Vec<_>>())).parse().ok()
         });
+        let entries = exceptions.split([',', ' ']).map(|entry| match entry {
+            // For `Matcher`, a star stands only for names.
+            "*" => "*,0.0.0.0/0,::/0",
+            _ => entry.trim_start_matches("*.").trim_matches(['[', ']']),
+        });
+        let matcher = Matcher::builder().https(uri.to_string()).no(Vec::from_iter(entries).join(",")).build();
         let is_usable = matches!(uri.scheme_str(), Some("http" | "https"));
-        is_usable.then(|| Self { uri, authorization, exceptions: exceptions.to_ascii_lowercase() })
+        is_usable.then(|| Self { uri, authorization, exceptions: exceptions.to_ascii_lowercase(), matcher })
     }
 
     /// Whether a call of this URL goes through the proxy.
     pub(super) fn carries(&self, url: &Uri) -> bool {
-        let host = url.host().unwrap_or_default().to_ascii_lowercase();
-        let port = format!(":{}", url.port_u16().unwrap_or(443));
-        let ip = literal(&host);
-        let is_exception = |entry: &str| {
-            let network = |entry: &str| entry.parse().or_else(|_| entry.parse::<IpAddr>().map(IpNet::from)).ok();
-            let without_port = entry.strip_suffix(&port).unwrap_or(entry);
-            match ip {
-                _ if entry == "*" => true,
-                Some(ip) => network(entry)
-                    .or_else(|| network(without_port.trim_matches(['[', ']'])))
-                    .is_some_and(|network| network.contains(&ip)),
-                None => is_in_domain(&host, without_port.trim_start_matches(['*', '.'])),
-            }
-        };
-        let mut entries = self.exceptions.split([',', ' ']).filter(|entry| !entry.is_empty());
-        url.scheme_str() == Some("https") && !entries.any(is_exception)
+        self.matcher.intercept(url).is_some()
     }
 
     /// Returns the URL, the credentials and the exceptions. Unlike the `Debug` form, this exposes the credentials.
@@ -104,21 +95,22 @@ mod tests {
     fn a_proxy_is_read_as_people_write_it() {
         let read = |url| Proxy::parse(url, "").map(|proxy| (proxy.uri.to_string(), proxy.authorization));
         assert_eq!(read("proxy:3128"), Some(("http://proxy:3128/".to_owned(), None)));
-        let basic = format!("Basic {}", STANDARD.encode("me:p@s@s")).parse().ok();
-        assert_eq!(read("HTTPS://me:p%40s@s@proxy/"), Some(("https://proxy/".to_owned(), basic)));
+        let basic = format!("Basic {}", STANDARD.encode("me:p@s@s/#")).parse().ok();
+        assert_eq!(read("HTTPS://me:p%40s@s/#@proxy/"), Some(("https://proxy/".to_owned(), basic)));
         assert_eq!(read("socks5://proxy:1080"), None);
     }
 
     #[test]
     fn exceptions_are_domains_addresses_and_networks() {
         let carries = |exceptions, url: &str| Proxy::parse("proxy", exceptions).unwrap().carries(&url.parse().unwrap());
-        for exceptions in ["*", "other, Corp.example", ".corp.example", "*.corp.example", "ca.corp.example:443"] {
+        for exceptions in ["*", "other, Corp.example", ".corp.example", "*.corp.example", "a corp.example"] {
             assert!(!carries(exceptions, "https://ca.corp.example/dir"), "{exceptions}");
         }
         for exceptions in ["", ",", "orp.example", "ca.corp.example:8443", "10.0.0.0/8"] {
             assert!(carries(exceptions, "https://ca.corp.example/dir"), "{exceptions}");
         }
-        assert!(!carries("10.0.0.0/8", "https://10.1.2.3:9000/") && !carries("[::1]:9000", "https://[::1]:9000/"));
+        assert!(!carries("10.0.0.0/8", "https://10.1.2.3:9000/") && !carries("[::1]", "https://[::1]:9000/"));
+        assert!(!carries("*", "https://10.1.2.3/") && !carries("*", "https://[::1]/"));
         assert!(!carries("::1", "https://[::1]/") && carries("2.3", "https://10.1.2.3/"));
         assert!(!carries("", "http://ca.corp.example/dir"));
     }

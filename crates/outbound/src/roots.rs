@@ -6,6 +6,9 @@ use std::path::Path;
 use std::sync::LazyLock;
 
 use rustls::RootCertStore;
+use rustls_native_certs::load_certs_from_paths;
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject;
 
 use waystation_crypto::pem;
 use waystation_platform::{CA_BUNDLES, file};
@@ -33,16 +36,20 @@ pub fn public_roots(environment: &BTreeMap<String, OsString>) -> RootCertStore {
 #[must_use]
 pub fn system_roots(environment: &BTreeMap<String, OsString>) -> RootCertStore {
     let named = |name: &str| environment.get(name).filter(|value| !value.is_empty()).map(Path::new);
-    let bundle = named("SSL_CERT_FILE").or_else(|| CA_BUNDLES.iter().map(Path::new).find(|path| path.exists()));
-    let directories =
-        std::env::split_paths(named("SSL_CERT_DIR").unwrap_or(Path::new("/etc/ssl/certs"))).flat_map(std::fs::read_dir);
-    let files = directories.flatten().flatten().map(|entry| entry.path()).filter(|path| path.is_file());
     let mut roots = RootCertStore::empty();
-    for bytes in files.chain(bundle.map(Path::to_owned)).flat_map(|path| file::read(&path, 8 * MAX_BUNDLE_BYTES)) {
-        for one in String::from_utf8_lossy(&bytes).split_inclusive("-----END CERTIFICATE-----") {
-            roots.add_parsable_certificates(pem::certificates(one.as_bytes()).unwrap_or_default());
-        }
+    // The paths are given, because `load_native_certs` leaves out both defaults as soon as one variable is set.
+    for directory in std::env::split_paths(named("SSL_CERT_DIR").unwrap_or(Path::new("/etc/ssl/certs"))) {
+        roots.add_parsable_certificates(load_certs_from_paths(None, Some(&directory)).certs);
     }
+    let bundle = match named("SSL_CERT_FILE") {
+        // Like any file of the operator, this one may be a pipe or come from Windows.
+        Some(path) => {
+            let text = file::read(path, 8 * MAX_BUNDLE_BYTES).unwrap_or_default();
+            CertificateDer::pem_reader_iter(text.as_slice()).flatten().collect()
+        }
+        None => load_certs_from_paths(CA_BUNDLES.iter().map(Path::new).find(|path| path.exists()), None).certs,
+    };
+    roots.add_parsable_certificates(bundle);
     roots
 }
 
@@ -68,5 +75,17 @@ mod tests {
         let all = public_roots(&["SSL_CERT_FILE", "SSL_CERT_DIR"].map(|name| (name.into(), "/dev/null".into())).into());
         assert_eq!(system.is_empty(), !CA_BUNDLES.iter().any(|path| Path::new(path).exists()));
         assert!(system.roots.iter().chain(webpki_roots::TLS_SERVER_ROOTS).all(|root| all.roots.contains(root)));
+    }
+
+    #[test]
+    fn the_file_of_the_operator_replaces_the_bundle_and_may_come_from_windows() {
+        let pem = rcgen::generate_simple_self_signed(["ca.test".to_owned()]).unwrap().cert.pem();
+        let text = format!("\u{feff}{}", pem.replace('\n', "\r\n"));
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let variables = [("SSL_CERT_FILE".into(), file.path().into()), ("SSL_CERT_DIR".into(), "/dev/null".into())];
+        for saved in [text.encode_utf16().flat_map(u16::to_le_bytes).collect(), text.into_bytes()] {
+            std::fs::write(&file, saved).unwrap();
+            assert_eq!(system_roots(&variables.clone().into()).len(), 1);
+        }
     }
 }

@@ -45,22 +45,12 @@ fn read_repeatedly(path: &Path, most: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Converts text after a byte-order mark to UTF-8. Random bytes that begin like a mark stay unchanged: a secret may be
-/// such.
+/// Converts text to UTF-8 without a byte-order mark. This is the only place that decodes what people have saved.
+/// Anything else keeps its bytes, because a secret or a key may be binary and begin like a mark.
 pub fn in_utf8(bytes: Vec<u8>) -> Vec<u8> {
-    let units = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (pairs, odd) = rest.as_chunks::<2>();
-        let units: Vec<u16> = pairs.iter().map(|pair| unit(*pair)).collect();
-        String::from_utf16(&units).ok().filter(|_| odd.is_empty())
-    };
-    let text = match bytes.as_slice() {
-        [0xef, 0xbb, 0xbf, rest @ ..] => str::from_utf8(rest).ok().map(str::to_owned),
-        [0xff, 0xfe, rest @ ..] => units(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => units(rest, u16::from_be_bytes),
-        _ => None,
-    };
-    let is_written = |text: &String| !text.contains(|c: char| c.is_control() && !c.is_ascii_whitespace());
-    text.filter(is_written).map_or(bytes, String::into_bytes)
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(&bytes);
+    let is_binary = is_malformed || text.contains(|c: char| c.is_control() && !c.is_ascii_whitespace());
+    if is_binary { bytes } else { text.into_owned().into_bytes() }
 }
 
 /// Reads at most `most` bytes of the file at `path`. Callers pass one more than the file may have, to detect longer
@@ -103,20 +93,4 @@ pub fn shown_path(path: &Path) -> PathBuf {
         || folder.is_some_and(Path::is_dir)
         || path.extension().is_some_and(|extension| extension == "toml");
     if is_path { path.to_owned() } else { NOT_SHOWN.into() }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn text_is_read_as_its_mark_says_and_random_bytes_as_they_are() {
-        let utf16 = |unit: fn(u16) -> [u8; 2]| "\u{feff}secret\r\n".encode_utf16().flat_map(unit).collect::<Vec<u8>>();
-        for written in [b"\xef\xbb\xbfsecret\r\n".to_vec(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
-            assert_eq!(in_utf8(written), b"secret\r\n");
-        }
-        for random in [b"secret".to_vec(), vec![0xff, 0xfe, 1, 0], vec![0xff, 0xfe, 65], vec![0xef, 0xbb, 0xbf, 0xff]] {
-            assert_eq!(in_utf8(random.clone()), random);
-        }
-    }
 }

@@ -9,7 +9,6 @@ pub const MAX_KEYS: usize = 100;
 
 /// Why a document cannot be used as a JWK Set. The messages never quote the document, which may be a secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum JwkSetError {
     /// It is not JSON, from this line and column on.
     #[error("must hold a JWK Set, but is not valid JSON at line {0}, column {1}")]
@@ -41,7 +40,6 @@ impl JwkSet {
     /// # Errors
     /// [`JwkSetError`].
     pub fn parse(json: &[u8]) -> Result<Self, JwkSetError> {
-        let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
         let document: Value =
             serde_json::from_slice(json).map_err(|error| JwkSetError::Syntax(error.line(), error.column()))?;
         let listed = match document.get("keys") {

@@ -245,6 +245,37 @@ fn every_secret_may_come_from_a_file() {
     }
 }
 
+/// Nodes derive keys from the cluster secret, so these values may never change.
+#[test]
+fn a_secret_is_the_text_of_its_file_or_else_its_bytes() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let read = |saved: &[u8]| {
+        std::fs::write(file.path(), saved).unwrap();
+        config(&[("RELAY_CLUSTER_SECRET_FILE", file.path().to_str().unwrap())]).cluster.secret.unwrap()
+    };
+    let secret = "0123456789abcdéf\u{1f511}";
+    let marked = format!("\u{feff}{secret}\r\n");
+    let utf16 = |unit: fn(u16) -> [u8; 2]| Vec::from_iter(marked.encode_utf16().flat_map(unit));
+    for text in [secret.into(), marked.clone().into_bytes(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+        assert_eq!(read(&text).expose(), secret.as_bytes(), "{text:?}");
+    }
+    assert_eq!(config(&[("RELAY_CLUSTER_SECRET", &marked)]).cluster.secret.unwrap().expose(), secret.as_bytes());
+
+    for (start, what) in [
+        (&b"\x80\x00\xe9"[..], "no mark"),
+        (b"a\0b\0", "UTF-16 without a mark"),
+        (b"\xef\xbb\xbf\xff", "no UTF-8 after its mark"),
+        (b"\xef\xbb\xbf\x01", "a control character in UTF-8"),
+        (b"\xff\xfe\x01\x00", "a control character in UTF-16"),
+        (b"\xff\xfeA", "half a unit"),
+        (b"\xfe\xff\xd8\x00", "half a surrogate pair"),
+        (b"\xff\xfe\0\0", "the mark of UTF-32"),
+    ] {
+        let binary = [start, b"0123456789abcdef"].concat();
+        assert_eq!(read(&binary).expose(), binary, "{what}");
+    }
+}
+
 #[test]
 fn a_file_may_be_saved_anywhere_and_spell_its_keys_as_the_help_does() {
     let toml = "RELAY_LISTEN_ADDR = \"127.0.0.1:1\"\r\nmax-connections = 7\r\n";

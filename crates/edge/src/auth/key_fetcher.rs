@@ -19,6 +19,7 @@ use waystation_domain::causes::with_causes;
 use waystation_domain::text::excerpt;
 use waystation_domain::text::shown_url;
 use waystation_outbound::{Forbidden, Outbound, OutboundClient, Resolver};
+use waystation_platform::file::in_utf8;
 use waystation_security::jwk_set::JwkSet;
 
 /// The timeout for downloading one document, including redirects. It is short because clients may be waiting.
@@ -78,9 +79,8 @@ impl KeyFetcher {
     /// Downloads the provider's configuration, checks that its issuer is `expected`, and returns its `jwks_uri`.
     async fn discover(&self, expected: &str) -> Result<Uri, String> {
         let document = self.download(&self.url).await?;
-        let document = document.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&document);
         let ProviderConfiguration { issuer, jwks_uri } =
-            serde_json::from_slice(document).map_err(|_| "the answer is not JSON with issuer and jwks_uri")?;
+            serde_json::from_slice(&document).map_err(|_| "the answer is not JSON with issuer and jwks_uri")?;
         if issuer != expected {
             return Err(format!(
                 "the provider calls itself \"{}\", which RELAY_AUTH_ISSUER must match",
@@ -104,7 +104,7 @@ impl KeyFetcher {
             let (head, body) = self.get(&url).await?.into_parts();
             match head.headers.get(LOCATION).and_then(|location| location.to_str().ok()) {
                 Some(location) if head.status.is_redirection() => url = resolve_link(&url, location)?,
-                _ if head.status.is_success() => return read_body(body).await,
+                _ if head.status.is_success() => return read_body(body).await.map(in_utf8),
                 _ => return Err(format!("the server answers {}", head.status)),
             }
         }
