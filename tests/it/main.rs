@@ -15,6 +15,7 @@
 
 mod admin;
 mod admission;
+mod bench;
 mod cluster;
 mod federation;
 mod layers;
@@ -25,7 +26,6 @@ mod p2p;
 mod postgres;
 mod protos;
 mod push;
-mod released_api;
 mod settings_table;
 mod shell;
 mod stored;

@@ -1,14 +1,13 @@
 //! The command line of `waystation bench`. Clap prints the doc comments of its arguments as help texts.
 
 use std::io::Write;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use futures::future::BoxFuture;
 
 use super::error::BenchError;
-use super::floor::Floor;
 use super::idle::{Idle, MAX_CONNECTIONS};
 use super::load::{Load, MAX_IN_FLIGHT, MAX_VAULTS};
 use super::mailbox::{ANSWER_TIMEOUT, MAX_CLIENTS, MAX_MAILBOXES, MAX_PAYLOAD_BYTES, MailboxLoad};
@@ -43,10 +42,6 @@ pub enum BenchCommand {
     /// RELAY_ADDRESS_RATE_LIMIT. The blobs are not deleted afterwards: use a separate data directory, and raise
     /// RELAY_MAX_STORAGE_BYTES for long runs.
     Mailbox(MailboxArgs),
-    /// Run a baseline to compare with: a bare WebSocket server that forwards frames without parsing them.
-    ///
-    /// `waystation bench vault` runs against it unchanged; the n-th agent is joined to the n-th vault.
-    Floor(FloorArgs),
 }
 
 /// The arguments of `waystation bench vault`.
@@ -137,16 +132,8 @@ pub struct MailboxArgs {
     pub json: bool,
 }
 
-/// The arguments of `waystation bench floor`.
-#[derive(Debug, Clone, Args)]
-pub struct FloorArgs {
-    /// Address to listen on; port 0 takes a free one.
-    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:9080")]
-    pub listen: SocketAddr,
-}
-
 impl BenchArgs {
-    /// Runs the benchmark and prints its report. The floor runs until it is dropped.
+    /// Runs the benchmark and prints its report.
     ///
     /// # Errors
     /// See [`BenchError`]; errors of single requests are in the report instead.
@@ -164,11 +151,6 @@ impl BenchArgs {
                 BenchCommand::Mailbox(args) => {
                     let report = args.load().run().await?;
                     print(args.json, &report, || report.to_json())
-                }
-                BenchCommand::Floor(args) => {
-                    let floor = Floor::bind(args.listen).await?;
-                    writeln!(std::io::stdout(), "floor listens on {}", floor.address())?;
-                    match floor.run().await? {}
                 }
             }
         })
@@ -293,7 +275,6 @@ mod tests {
             "bench vault --agent-url ftp://a",
             "bench idle --connections 0",
             "bench idle --source-addresses 127.0.0.x",
-            "bench floor --listen nowhere",
             "bench mailbox --payload 262145",
             "bench mailbox --url ws://a#key",
             "bench mailbox --deliver --mailboxes 3",

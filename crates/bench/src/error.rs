@@ -1,7 +1,6 @@
 //! Errors of the benchmarks, worded for the person who started the run.
 
 use std::io;
-use std::net::SocketAddr;
 
 use waystation_client::error::ClientError;
 
@@ -34,17 +33,6 @@ pub enum BenchError {
         /// The operating system's error.
         cause: io::Error,
     },
-    /// The floor cannot listen on its address.
-    #[error("cannot listen on {address}: {cause}; choose another --listen address")]
-    Listen {
-        /// The address asked for.
-        address: SocketAddr,
-        /// The operating system's error.
-        cause: io::Error,
-    },
-    /// The floor can accept no more connections.
-    #[error("accepting connections failed: {0}")]
-    Accept(io::Error),
     /// A task of the benchmark panicked.
     #[error("a worker of the benchmark failed; please report this")]
     Worker(#[from] tokio::task::JoinError),

@@ -1,19 +1,16 @@
-//! `waystation bench`: a load generator for any relay, and the floor to compare its results with.
+//! `waystation bench`: a load generator for any relay.
 //!
 //! It uses only the public protocols of DCP and Vauchi, so results of this relay and of any other are comparable. There
-//! are four commands:
+//! are three commands:
 //!
 //! - [`load`]: round trips from agents to vaults and back, with a fixed number of requests in flight;
 //! - [`idle`]: many registered vaults that only send heartbeats, to measure memory per connection;
-//! - [`mailbox`]: blobs stored in mailboxes, and delivered if asked for;
-//! - [`floor`]: a bare WebSocket program that forwards the same frames without parsing them. Its cost is that of the
-//!   transport; the difference to a relay is the relay's own cost.
+//! - [`mailbox`]: blobs stored in mailboxes, and delivered if asked for.
 
 pub mod args;
 pub mod client;
 pub mod counters;
 pub mod error;
-pub mod floor;
 pub mod frames;
 pub mod histogram;
 pub mod identity;

@@ -61,7 +61,6 @@ impl Load {
         let agents_stop = CancellationToken::new();
         let mut vault_workers = JoinSet::new();
 
-        // Connections open one after the other, because the floor pairs them in the order in which they arrive.
         let run = rand::random::<u32>();
         let vaults = self.connect_vaults(run, &counters).await?;
         let agents = self.connect_agents(run, &counters).await?;
