@@ -2,8 +2,8 @@
 //!
 //! Every node serves every client: a vault, a blob or a reservation on one node is reached from all others.
 //!
-//! Only [`cli`], [`config`] and [`node`] are for programs that embed a node. Their items stay, but a new version may
-//! add fields and variants: load a [`config::Config`] instead of writing it out, and end a `match` with `_`.
+//! Only [`cli`], [`config`] and [`node`] are for programs that embed a node. A new version may change the fields and
+//! variants of their types: load a [`config::Config`] as the examples do, instead of writing it out.
 //!
 //! The crates of the workspace, which ARCHITECTURE.md describes, are internal and change without notice. They are
 //! exported here as hidden modules for the tests, benches and fuzz targets of this repository.

@@ -55,12 +55,12 @@ fn dispatch(arguments: Arguments, environment: BTreeMap<String, OsString>) -> Re
     let command = arguments.command.unwrap_or(Command::Serve(arguments.flags));
     match command {
         Command::Serve(flags) => {
-            let config = Config::load_explained(&flags.sources(environment)).map_err(Failure::usage)?;
+            let config = Config::load(&flags.sources(environment)).map_err(Failure::usage)?;
             block_on_runtime(node::runtime(&config), node::serve(config)).map_err(failure_of_node)?;
         }
         Command::Demo { once } => block_on(demo::demo(once))?,
         Command::CheckConfig(flags) => {
-            let config = Config::load_explained(&flags.sources(environment)).map_err(Failure::usage)?;
+            let config = Config::load(&flags.sources(environment)).map_err(Failure::usage)?;
             for name in &config.unknown_variables {
                 let meant =
                     table::nearest(name).map(|nearest| format!("; did you mean {nearest}?")).unwrap_or_default();

@@ -77,8 +77,7 @@ impl Settings for LiveSettings {
     async fn reload(&self) -> Result<Reloaded, String> {
         let _alone = self.reloading.lock().await;
         let sources = self.current().sources.clone();
-        let loading =
-            tokio::task::spawn_blocking(move || Config::load_explained(&sources).map(|config| memory::sized(&config)));
+        let loading = tokio::task::spawn_blocking(move || Config::load(&sources).map(|config| memory::sized(&config)));
         let new = loading.await.map_err(|error| error.to_string())?.map_err(|errors| {
             let errors = errors.to_string().replace('\n', "; ");
             tracing::error!(

@@ -12,25 +12,10 @@ use super::table::SETTINGS;
 use super::values::Values;
 use super::{Config, ConfigErrors, Sources};
 
-/// The errors of a configuration, with a text that also says how the operator has given each setting in them.
-#[derive(Debug, thiserror::Error)]
-#[error("{text}")]
-#[doc(hidden)]
-pub struct ExplainedErrors {
-    pub errors: ConfigErrors,
-    text: String,
-}
-
-impl ExplainedErrors {
-    pub(super) fn new(errors: Vec<ConfigError>, values: &Values) -> Self {
-        let text = Vec::from_iter(errors.iter().map(|error| explain_error(error, values))).join("\n");
-        Self { errors: ConfigErrors(errors), text }
-    }
-}
-
-impl From<ConfigErrors> for ExplainedErrors {
-    fn from(errors: ConfigErrors) -> Self {
-        Self { text: errors.to_string(), errors }
+impl ConfigErrors {
+    /// Adds to the text of each error how the operator has given the settings in it.
+    pub(super) fn explained(errors: impl Into<Self>, values: &Values) -> Self {
+        Self::worded(errors.into().0, |error| explain_error(error, values))
     }
 }
 

@@ -277,17 +277,25 @@ impl ConfigError {
 
 /// All errors of a configuration, printed one per line; never empty.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{}", Vec::from_iter(self.0.iter().map(ToString::to_string)).join("\n"))]
-pub struct ConfigErrors(pub Vec<ConfigError>);
+#[error("{1}")]
+pub struct ConfigErrors(pub Vec<ConfigError>, String);
+
+impl ConfigErrors {
+    /// Returns `errors`, each of which is printed as `line` words it.
+    pub(super) fn worded(errors: Vec<ConfigError>, line: impl Fn(&ConfigError) -> String) -> Self {
+        let text = Vec::from_iter(errors.iter().map(line)).join("\n");
+        Self(errors, text)
+    }
+}
 
 impl From<ConfigError> for ConfigErrors {
     fn from(error: ConfigError) -> Self {
-        Self(vec![error])
+        vec![error].into()
     }
 }
 
 impl From<Vec<ConfigError>> for ConfigErrors {
     fn from(errors: Vec<ConfigError>) -> Self {
-        Self(errors)
+        Self::worded(errors, ToString::to_string)
     }
 }

@@ -79,15 +79,13 @@ use rustls::RootCertStore;
 
 pub use admin::AdminConfig;
 pub use admin_roles::AdminGrant;
-#[doc(hidden)]
-pub use as_given::ExplainedErrors;
 pub use auth::AuthConfig;
 #[doc(hidden)]
 pub use auth::TokenSettings;
 pub use cluster::ClusterConfig;
 pub use error::{ConfigError, ConfigErrors};
 pub use federation::FederationConfig;
-pub use federation_auth::{FederationAuth, FederationAuth as FederationProof, Reach};
+pub use federation_auth::{FederationAuth, Reach};
 #[doc(hidden)]
 pub use issuers::Issuer;
 pub use issuers::JwksSource;
@@ -100,7 +98,7 @@ pub use parse::{MIN_SECRET_BYTES, Pins};
 pub use peer_url::PeerUrl;
 pub use postgres::PostgresConfig;
 pub use postgres_url::{PostgresUrl, PostgresUrlError};
-pub use redacted::{RedactedValue, RedactedValue as Shown};
+pub use redacted::RedactedValue;
 pub use reservation_peers::ReservationPeers;
 pub use secret::Secret;
 pub use service_set::{Service, ServiceSet};
@@ -244,17 +242,11 @@ impl Config {
     /// Reads and checks the configuration.
     ///
     /// # Errors
-    /// All errors of the configuration together.
+    /// All errors of the configuration together, with the names that the operator has typed.
     pub fn load(sources: &Sources) -> Result<Self, ConfigErrors> {
-        Self::load_explained(sources).map_err(|explained| explained.errors)
-    }
-
-    /// Like [`Config::load`], but the text of an error also has the names that the operator has typed, and the values.
-    #[doc(hidden)]
-    pub fn load_explained(sources: &Sources) -> Result<Self, ExplainedErrors> {
         let mut errors = Vec::new();
         let layers = sources.layers(&mut errors);
-        let mut values = merge(layers, &errors).map_err(ConfigErrors::from)?;
+        let mut values = merge(layers, &errors)?;
         errors.extend(services::apply(&mut values));
         auth::apply_defaults(&mut values);
         errors.extend(check::send_queue(&values).err());
@@ -265,7 +257,7 @@ impl Config {
         errors.extend(p2p::check_listen(&values));
         errors.extend(sources.unknown_guards());
         let mut config = Self::read(&values, sources, cluster_secret, errors)
-            .map_err(|errors| ExplainedErrors::new(errors.0, &values))?;
+            .map_err(|errors| ConfigErrors::explained(errors, &values))?;
         config.notes.extend(config.open_services());
         config.notes.extend(outbound::unusable_proxy(sources));
         config.notes.extend(auth::notes(&values, config.auth.as_ref()));

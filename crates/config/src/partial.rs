@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use crate::values::Values;
-use crate::{AuthConfig, Config, ConfigError, ConfigErrors, ExplainedErrors, Sources, TokenSettings};
+use crate::{AuthConfig, Config, ConfigError, ConfigErrors, Sources, TokenSettings};
 use crate::{admin, merge, outbound, parse, table};
 use waystation_outbound::Outbound;
 
@@ -48,18 +48,18 @@ impl Config {
 
     /// Reads what is needed to sign a token. Other settings may be missing or invalid.
     #[doc(hidden)]
-    pub fn for_tokens(sources: &Sources) -> Result<TokenSettings, ExplainedErrors> {
+    pub fn for_tokens(sources: &Sources) -> Result<TokenSettings, ConfigErrors> {
         let settings = [&table::AUTH_SECRET, &table::AUTH_SECRET_FILE, &table::AUTH_AUDIENCE, &table::AUTH_ISSUER];
         let values = values_of(sources, &settings.map(|setting| setting.name))?;
-        TokenSettings::read(&values).map_err(|error| ExplainedErrors::new(vec![error], &values))
+        TokenSettings::read(&values).map_err(|error| ConfigErrors::explained(error, &values))
     }
 
     /// Reads what is needed to check a token. Other settings may be missing or invalid.
     #[doc(hidden)]
-    pub fn for_admission(sources: &Sources) -> Result<(Option<AuthConfig>, Outbound), ExplainedErrors> {
+    pub fn for_admission(sources: &Sources) -> Result<(Option<AuthConfig>, Outbound), ConfigErrors> {
         let names = table::SETTINGS.iter().map(|setting| setting.name).filter(|name| name.starts_with("RELAY_AUTH_"));
         let values = values_of(sources, &Vec::from_iter(names.chain([table::OUTBOUND_CA_FILE.name])))?;
-        let explain = |error| ExplainedErrors::new(vec![error], &values);
+        let explain = |error| ConfigErrors::explained(error, &values);
         let auth = AuthConfig::read(&values).map_err(explain)?;
         Ok((auth, Outbound::new(outbound::roots(&values, sources).map_err(explain)?, &sources.environment)))
     }
@@ -72,5 +72,5 @@ fn values_of(sources: &Sources, settings: &[&str]) -> Result<Values, ConfigError
     errors.retain(|error| {
         matches!(error, ConfigError::File { .. }) || error.faulty_setting().is_some_and(|name| settings.contains(&name))
     });
-    if errors.is_empty() { Ok(merge(layers, &[])?) } else { Err(ConfigErrors(errors)) }
+    if errors.is_empty() { Ok(merge(layers, &[])?) } else { Err(errors.into()) }
 }

@@ -41,7 +41,7 @@ impl Config {
         let tls = noted(TlsConfig::read(values), &mut errors);
         let postgres = noted(PostgresConfig::read(values, sources), &mut errors);
         if !errors.is_empty() {
-            return Err(ConfigErrors(errors));
+            return Err(errors.into());
         }
 
         let postgres = postgres?;

@@ -1,7 +1,7 @@
 //! `RELAY_SERVICES`: the services that a node offers to clients, and how that bears on the switches of libp2p and TURN.
 //!
 //! The setting concerns clients only. Towards its cluster a node does the same work with any set, so nodes with
-//! different sets, and those of earlier releases, agree on the owner nodes of every key.
+//! different sets agree on the owner nodes of every key.
 
 use super::error::ConfigError;
 use super::origin::{LayerKind, Origin};

@@ -57,7 +57,6 @@ impl OutboundClient {
 
 /// The operator's rules for outgoing calls.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Outbound {
     /// The authorities that are trusted.
     pub roots: Arc<RootCertStore>,

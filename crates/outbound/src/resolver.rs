@@ -24,7 +24,6 @@ const MAX_LOOK_UPS: usize = 32;
 /// A host has no address that may be called.
 #[derive(Debug, thiserror::Error)]
 #[error("the host has no address that may be called")]
-#[non_exhaustive]
 pub struct Forbidden;
 
 impl Forbidden {

@@ -109,7 +109,6 @@ pub fn udp_segments(bytes: &u16) -> io::Result<ControlMessage<'_>> {
 
 /// Reads several datagrams by one system call, and keeps their message headers for the next call.
 #[derive(Default)]
-#[non_exhaustive]
 pub struct BatchReader(Option<MultiHeaders<SockaddrStorage>>);
 
 impl BatchReader {
@@ -127,7 +126,6 @@ impl BatchReader {
 }
 
 /// Waits for any of many sockets to become readable.
-#[non_exhaustive]
 pub struct Poller(Epoll);
 
 impl Poller {

@@ -77,7 +77,6 @@ pub fn udp_segments(_bytes: &u16) -> io::Result<ControlMessage<'_>> {
 }
 
 #[derive(Default)]
-#[non_exhaustive]
 pub struct BatchReader;
 
 impl BatchReader {
@@ -92,7 +91,6 @@ impl BatchReader {
 }
 
 #[derive(Clone, Copy)]
-#[non_exhaustive]
 pub struct PollEvent(u64);
 
 impl PollEvent {
@@ -105,7 +103,6 @@ impl PollEvent {
     }
 }
 
-#[non_exhaustive]
 pub struct Poller;
 
 impl Poller {

@@ -13,7 +13,6 @@ pub const MIN_RSA_BITS: usize = 2048;
 
 /// An algorithm for signatures with public keys.
 #[derive(Clone, Copy)]
-#[non_exhaustive]
 pub enum Algorithm {
     /// An algorithm for RSA keys.
     Rsa(&'static RsaParameters),

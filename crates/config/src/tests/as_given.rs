@@ -4,7 +4,7 @@ use super::*;
 
 fn explained(toml: &str, environment: &[(&str, &str)], flags: &[(&'static str, &str)]) -> String {
     let (_directory, sources) = sources(toml, environment, flags);
-    Config::load_explained(&sources).unwrap_err().to_string()
+    Config::load(&sources).unwrap_err().to_string()
 }
 
 #[test]

@@ -5,8 +5,6 @@
 //! | 1 to [`MAX_CHUNKS`] | the *chunks* of the encrypted file |
 //! | [`MANIFEST_RANK`] | the *manifest*, which lists the recipients and marks the upload as finished |
 //! | [`RELEASE_RANK`] | an empty *release* for each recipient that has fetched or declined the file |
-//!
-//! No rank is zero, because a cluster of 0.3.0 or earlier would accept such a blob in an offload, and never delete it.
 
 use super::{MailboxKey, MessageKey};
 use crate::digest;
