@@ -106,7 +106,7 @@ export class Client {
     this.#outbox = new Outbox({ ...options, maxOutboxBytes }, this.#scheduler, records, this.#report, (pointer, to) => {
       this.#releases.release(identity.id, attachmentIdOf(pointer), to).catch(this.#report);
     });
-    this.#attachments = new Attachments(identity.id, channel, this.#releases, this.#outbox, records, this.#report);
+    this.#attachments = new Attachments(channel, this.#releases, this.#outbox, records, this.#report);
     this.#adoption = new Adoption(this.#outbox, records, this.#report);
     const replies: Replies = {
       areBlocked: () => this.#scheduler.isBlocked,

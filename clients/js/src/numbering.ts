@@ -7,7 +7,7 @@ import { bytesToHex, randomBytes } from "@noble/ciphers/utils.js";
 import { Lru } from "./lru.js";
 
 const MAX_STREAMS = 10_000;
-/** "rcpt" and four zeros. A request that is part of the stream's id needs no new format, so older readers ignore it. */
+/** "rcpt" and four zeros. A request that is part of the stream's id needs no field in a blob's format. */
 const RECEIPT_MARK = "7263707400000000";
 /** A stream that ends with these zeros begins at a multiple of 1,000, so its first messages can be missed too. */
 const ROUND_MARK = "00000000";

@@ -6,7 +6,7 @@
  */
 
 import { invalid } from "./arguments.js";
-import { relayError, type Report, WaystationError } from "./errors.js";
+import { relayError, type Report, type WaystationError } from "./errors.js";
 import { Lru } from "./lru.js";
 import type { Connection } from "./relay/connection.js";
 import { type Answer, retryTime } from "./relay/protocol.js";
@@ -63,7 +63,7 @@ export class RefusedSenders {
    */
   follow(sender: string, verdict: Verdict, blobId?: string): void {
     const [connection, told] = [this.#connection, this.#told.get(sender) ?? false];
-    if (!connection?.offer.canRefuse || told === verdict || told === "refuse") return;
+    if (!connection || told === verdict || told === "refuse") return;
     if ((verdict === true && !connection.offer.hasPush) || (verdict === "refuse" && !blobId) || !this.#mayAsk()) return;
     this.#told.set(sender, verdict);
     const request = {
@@ -81,8 +81,7 @@ export class RefusedSenders {
 
   /** Lets the muted senders wake the device again whom the application no longer blocks. */
   async review(verdictOn: (sender: string) => Promise<Verdict>): Promise<void> {
-    const connection = this.#connection;
-    if (!connection?.offer.canRefuse || !connection.offer.hasPush) return;
+    if (!this.#connection?.offer.hasPush) return;
     // If the relay keeps refusing, the next review makes up for this one.
     const entries = await this.list().catch(() => []);
     for (const { sender, isMuted } of entries) {
@@ -103,7 +102,6 @@ export class RefusedSenders {
   async #ask(request: object): Promise<(Answer & { type: "success" }) | undefined> {
     let answer: Answer | undefined;
     await this.#requester.run(async (connection) => {
-      if (!connection.offer.canRefuse) throw new WaystationError("unsupported", "the node cannot refuse senders");
       answer = await connection.ask(request);
       return answer?.type === "refusal" && answer.reason === "not_found" ? { type: "success", id: answer.id } : answer;
     });

@@ -10,9 +10,11 @@ import { DAY_MS } from "../dist/time.js";
 import { fakeClock } from "./support/clock.js";
 import { startNode } from "./support/node.js";
 import { startProxy } from "./support/proxy.js";
-import { startDead, startRefusing, startScripted } from "./support/scripted.js";
+import { startDead, startRefusing, startScripted, WELCOME } from "./support/scripted.js";
 import { until } from "./support/until.js";
 import { numbers, startUser } from "./support/user.js";
+
+const OUTDATED = { ...WELCOME, features: WELCOME.features.filter((feature) => feature !== "catch_up") };
 
 for (const [signal, reason] of [["SIGKILL", "disconnected"], ["SIGTERM", "draining"], ["SIGSTOP", "unresponsive"]]) {
   test(`an idle client leaves a node that got ${signal}, with the reason ${reason}`, async (t) => {
@@ -29,7 +31,7 @@ for (const [moment, count] of [["before", 4], ["after", 1]]) {
   test(`four nodes in a row that freeze ${moment} the backlog ends are each left within 30 seconds`, async (t) => {
     const freeze = ({ type, reply }) => {
       if (type !== "Handshake") return;
-      reply({ type: "HandshakeAck", features: ["answers", "raw"] });
+      reply(WELCOME);
       if (moment === "after") reply({ type: "CaughtUp", complete: true });
     };
     // A single server stands for a load balancer, behind which all nodes have one URL.
@@ -51,7 +53,7 @@ for (const [moment, count] of [["before", 4], ["after", 1]]) {
 
 test("a client passes over outdated, foreign and silent servers, and says why", async (t) => {
   const servers = [
-    await startScripted(t, ({ reply }) => reply({ type: "HandshakeAck", features: ["purge"] })),
+    await startScripted(t, ({ reply }) => reply(OUTDATED)),
     await startScripted(t, ({ socket }) => socket.send("hello")),
     await startScripted(t, () => {}),
     await startRefusing(t, [{ reason: "unavailable", retry_after_ms: 10 }]),
@@ -60,6 +62,16 @@ test("a client passes over outdated, foreign and silent servers, and says why", 
   const alice = startUser(t, servers, { answerTimeoutMs: 2000 });
   assert.equal((await alice.send(alice.id, "hi")).url, servers.at(-1).url);
   assert.deepEqual(alice.reconnects, ["outdated_node", "protocol_error", "unresponsive", "unavailable"]);
+});
+
+test("messages and attachments wait while the only node is outdated, and it gets none of them", async (t) => {
+  const [heard, waits] = [new Set(), []];
+  const alice = startUser(t, await startScripted(t, ({ type, reply }) => heard.add(type) && reply(OUTDATED)));
+  const onWaiting = (reason) => waits.push(reason);
+  Promise.allSettled([alice.send(alice.id, "hi"), alice.sendAttachment([alice.id], new Blob(["hi"]), { onWaiting })]);
+  await until(() => waits.length > 0 && alice.reconnects.length > 0);
+  assert.deepEqual([waits[0], alice.reconnects[0], [...heard]], ["outdated_node", "outdated_node", ["Handshake"]]);
+  assert.match(alice.state.error.message, /upgrade it to 0\.5\.0 or later/);
 });
 
 test("a client moves on from a full node", async (t) => {
@@ -118,7 +130,7 @@ test("a listener that throws is reported, and disturbs nothing", async (t) => {
 
 test("the process exits after close, also if the node is silent and a send has a long timeout", async (t) => {
   const { url } = await startScripted(t, ({ reply, socket }) => {
-    reply({ type: "HandshakeAck", features: ["answers", "raw"] });
+    reply(WELCOME);
     reply({ type: "CaughtUp", complete: false, reason: "unavailable" });
     socket.pause();
     t.after(() => socket.terminate());
@@ -169,7 +181,7 @@ test("a WebSocket that cannot send, and an identity in a proxy, are named as the
 
 test("a line that breaks after each chunk is dialled again without a growing pause", async (t) => {
   const server = await startScripted(t, ({ id, type, reply, socket }) => {
-    if (type === "Handshake") return reply({ type: "HandshakeAck", features: ["answers", "raw"] });
+    if (type === "Handshake") return reply(WELCOME);
     reply({ type: "Acknowledgment", message_id: id, status: "Stored" });
     socket.close();
   });

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { fetchWaiting, Identity } from "waystation-client";
 import { startNode } from "./support/node.js";
-import { startDead, startScripted } from "./support/scripted.js";
+import { startDead, startScripted, WELCOME } from "./support/scripted.js";
 import { until } from "./support/until.js";
 import { countBlobs, numbers, startUser, untilEmpty } from "./support/user.js";
 
@@ -24,18 +24,14 @@ test("a notice expires in the outbox too", async (t) => {
   assert.deepEqual(alice.outbox, []);
 });
 
-test("a quiet message says so, and is not given to a node that would push for it anyway", async (t) => {
+test("a quiet message says so", async (t) => {
   const flags = [];
-  const sendTo = async (...features) => {
-    const alice = startUser(t, await startScripted(t, ({ id, type, payload, reply }) => {
-      if (type === "Handshake") return reply({ type: "HandshakeAck", features: ["answers", "raw", ...features] });
-      if (type === "EncryptedUpdate") flags.push(payload.wake);
-      reply({ type: "Acknowledgment", message_id: id, status: "Stored" });
-    }));
-    return alice.send(alice.id, "…", { wake: false });
-  };
-  await assert.rejects(sendTo("push"), { reason: "unsupported" });
-  await sendTo("push", "wake");
+  const alice = startUser(t, await startScripted(t, ({ id, type, payload, reply }) => {
+    if (type === "Handshake") return reply(WELCOME);
+    if (type === "EncryptedUpdate") flags.push(payload.wake);
+    reply({ type: "Acknowledgment", message_id: id, status: "Stored" });
+  }));
+  await alice.send(alice.id, "…", { wake: false });
   assert.deepEqual(flags, [false]);
 });
 

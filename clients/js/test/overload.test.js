@@ -32,7 +32,7 @@ function refusingOnce() {
   const [times, success] = [[], { type: "success" }];
   const refusal = { type: "refusal", reason: "rate_limited", retryAfterMs: 3000 };
   const ask = async () => (times.push(Date.now()) === 1 ? refusal : success);
-  return { times, ask, ping: async () => success, offer: { hasAttachments: true, canRefuse: true, hasPush: true } };
+  return { times, ask, ping: async () => success, offer: { hasPush: true } };
 }
 
 test("a refused upgrade is repeated after its Retry-After", async (t) => {

@@ -5,7 +5,6 @@ import { randomBytes } from "node:crypto";
 import { test } from "node:test";
 import { Identity } from "waystation-client";
 import { startNode } from "./support/node.js";
-import { startWithFeatures } from "./support/scripted.js";
 import { ADMISSION, sign } from "./support/tokens.js";
 import { until } from "./support/until.js";
 import { countBlobs, numbers, startUser, untilEmpty } from "./support/user.js";
@@ -23,6 +22,7 @@ test("a refused subject is answered as usual, and reaches the mailbox with no ke
   await otherKey.send(bob.id, "dropped");
   await alice.send(bob.id, "kept");
   assert.deepEqual([await bob.allowSender(entry.id), await bob.allowSender(stranger.id)], [true, false]);
+  await assert.rejects(bob.allowSender("alice"), { reason: "invalid_argument" });
   await otherKey.send(bob.id, "allowed");
   assert.deepEqual([await bob.texts(2), await bob.refusedSenders(), bob.errors], [["kept", "allowed"], [], []]);
 });
@@ -40,16 +40,6 @@ test("junk that claims a contact's id and a later format is refused, and the con
   await post();
   await alice.send(identity.id, "hi");
   assert.deepEqual([await countBlobs(node, identity), bob.errors], [1, []]);
-});
-
-test("at a node that cannot refuse, the sender's blobs are still deleted", async (t) => {
-  const node = await startNode(t);
-  const bob = startUser(t, await startWithFeatures(t, node, ["answers", "raw"]), { isBlocked: () => "refuse" });
-  await startUser(t, node).send(bob.id, "spam");
-  await untilEmpty(node, bob.identity);
-  await assert.rejects(bob.refusedSenders(), { reason: "unsupported" });
-  await assert.rejects(bob.allowSender("alice"), { reason: "invalid_argument" });
-  assert.deepEqual([bob.messages, bob.errors], [[], []]);
 });
 
 test("a flood of new keys is deleted, but causes only ten refusals a minute", async (t) => {

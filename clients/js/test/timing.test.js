@@ -74,7 +74,7 @@ test("a client tries each full node at once, and then moves and repeats chunks e
   assert.deepEqual(seconds, [0, 1, 16, 76, 316, 916, 1516]);
   clock.tick(DAY_MS);
   assert.deepEqual([moves.take(), moves.take(), moves.take()], [true, true, false]);
-  assert.ok(pauseAfterWaste(7, {}) >= 900_000);
+  assert.ok(pauseAfterWaste(7) >= 150_000);
 });
 
 test("an attachment keeps its line busy and the queue short, with at most 24 chunks in flight", async (t) => {

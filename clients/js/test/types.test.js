@@ -1,4 +1,4 @@
-/** The examples of guide and reference compile as strict TypeScript, and so do programs for earlier releases. */
+/** The examples of guide and reference compile as strict TypeScript, and so does a program for the last release. */
 
 import assert from "node:assert/strict";
 import { mkdirSync, readFileSync, symlinkSync, writeFileSync } from "node:fs";
@@ -29,7 +29,7 @@ const GIVEN = `
     interface Window { registration: ServiceWorkerRegistration }
   }`;
 
-/** Uses of the types of 0.4.0 that a union in place of an interface would break. */
+/** Uses of the released types that a union in place of an interface would break. */
 const RELEASED = `
   import type { CopyResult, Options, SentAttachment, State } from "waystation-client";
   interface Row extends CopyResult { label: string }
@@ -43,7 +43,7 @@ const RELEASED = `
   // @ts-expect-error One id is not a list of them.
   await connect(options).sendAttachment(recipientId, file);`;
 
-test("the examples and a program for 0.4.0 compile as strict TypeScript", () => {
+test("the examples and a program for the last release compile as strict TypeScript", () => {
   const files = { "given.d.mts": GIVEN, "released.mts": RELEASED };
   for (const [name, path] of Object.entries(PAGES)) {
     const page = readFileSync(join(LIBRARY, path), "utf8");

@@ -23,7 +23,6 @@ import { Upload } from "./upload.js";
 /** Each upload holds a few megabytes. */
 const MAX_UPLOADS = 100;
 const WITHDRAW_TIMEOUT_MS = 45_000;
-const PROBE_TIMEOUT_MS = 5000;
 
 type Sent = SentAttachment<CopyOutcome>;
 
@@ -50,7 +49,6 @@ export class Attachments {
   #closed?: WaystationError;
 
   constructor(
-    private readonly ownId: string,
     private readonly channel: Channel,
     private readonly releases: Releases,
     private readonly outbox: Outbox,
@@ -131,14 +129,6 @@ export class Attachments {
     if (pointer.length >= ID_BYTES) await this.releases.release(owner, attachmentIdOf(pointer)).catch(this.report);
   }
 
-  /** Resolves with `false` only if every node has said that it does not know attachments. */
-  async areOffered(): Promise<boolean> {
-    const task = this.#start({});
-    task.endAt(Date.now() + PROBE_TIMEOUT_MS, "timeout");
-    const isOpen = ({ reason }: WaystationError): boolean => reason !== "unsupported";
-    return this.channel.node(task).then(() => true, isOpen).finally(() => task.end());
-  }
-
   /** Downloads go on until `close`, because a handler may be about to finish one. */
   stopUploads(error: WaystationError): void {
     this.#closed = error;
@@ -186,7 +176,7 @@ export class Attachments {
       throw invalid("an upload with this resumeKey is running");
     }
     const progressed = (sent: number): void => notify(options.onProgress, { sent, total: source.size }, this.report);
-    const plan = { owner: this.ownId, source, description, recipients, resumeKey, expiresAt, progressed };
+    const plan = { source, description, recipients, resumeKey, expiresAt, progressed };
     const upload = new Upload(plan, task, this.channel, this.releases, this.records);
     this.#uploads.set(task, upload);
     return upload;

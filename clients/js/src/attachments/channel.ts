@@ -42,8 +42,6 @@ export interface Attempt {
 }
 
 export class Channel {
-  /** The nodes that have turned out not to know attachments. */
-  readonly #outdated = new Set<string>();
   readonly #moves: Record<string, Moves>;
   #dialer?: Dialer;
   #session?: Session;
@@ -61,7 +59,7 @@ export class Channel {
     this.#moves = { node_full: new Moves(nodes), unavailable: new Moves(nodes, LONGEST_BACKOFF_MS) };
   }
 
-  /** Describes the node in use. Rejects with `unsupported` if no node knows attachments. */
+  /** Describes the node in use. */
   node(task: Task): Promise<{ limits: Limits; offer: Offer }> {
     return this.#use(task, ({ limits, connection }) => ({ limits, offer: connection.offer }));
   }
@@ -103,7 +101,7 @@ export class Channel {
       task.waitsFor(error);
       let pauseMs = Math.max(answer.retryAfterMs ?? 0, backoff(count.refusals++, LONGEST_BACKOFF_MS));
       if (sent.data && lacksRoom(error)) {
-        pauseMs = Math.max(pauseMs, pauseAfterWaste(count.wasted++, connection.offer));
+        pauseMs = Math.max(pauseMs, pauseAfterWaste(count.wasted++));
         // No mail goes to the attachment's id, so only the node's store and the sender's quota decide the answer.
         const bytes = Math.min(sent.data.length, limits.shareBytes - QUOTA_OVERHEAD);
         sent = { payload: roomQuery(request.payload.attachment_id!, bytes) };
@@ -123,7 +121,6 @@ export class Channel {
     clearTimeout(this.#idle);
     this.#dialer?.stop(error);
     this.#dialer = this.#session = undefined;
-    this.#outdated.clear();
     this.#dialed.reject(error);
     this.#dialed = deferred();
   }
@@ -168,11 +165,6 @@ export class Channel {
   }
 
   async #connected(connection: Connection, limits: Limits): Promise<void> {
-    if (!connection.offer.hasAttachments) {
-      const error = new WaystationError("unsupported", "attachments need a newer node");
-      return this.#outdated.add(connection.url).size < this.nodes ? connection.end(error) : this.disconnect(error);
-    }
-    this.#outdated.clear();
     connection.isForChunks = true;
     const sentAt = performance.now();
     if (!(await connection.ping()) || connection.hasEnded) return;

@@ -32,7 +32,7 @@ export function download(plan: DownloadPlan, task: Task, channel: Channel): Read
   }, { highWaterMark: 0 });
 }
 
-export async function* fetchPieces(plan: DownloadPlan, task: Task, channel: Channel) {
+async function* fetchPieces(plan: DownloadPlan, task: Task, channel: Channel) {
   const { owner, pointer, offset } = plan;
   if (offset > 0 && offset === pointer.size) return;
   const request = (index: number): Request => ({

@@ -3,12 +3,10 @@
 import { bytesToHex, concatBytes, hexToBytes } from "@noble/ciphers/utils.js";
 import { asError, WaystationError } from "../errors.js";
 import { checkSize } from "../outbox/transfer.js";
-import type { Offer } from "../relay/protocol.js";
 import type { Records } from "../stores/records.js";
 import { secondsUntil } from "../time.js";
 import type { Channel } from "./channel.js";
 import { type Checkpoint, keyOf, loadCheckpoints, newCheckpoint } from "./checkpoints.js";
-import { fetchPieces } from "./download.js";
 import { CHUNK_BYTES, CHUNK_OVERHEAD, hash, MAX_CHUNKS, pointerLength, sealFileChunk } from "./format.js";
 import type { Description, Pointer } from "./format.js";
 import type { Releases } from "./releases.js";
@@ -23,7 +21,6 @@ const MAX_PASSES = 3;
 const STARTS_OVER = ["source_changed", "not_found", "unavailable"];
 
 export interface UploadPlan {
-  owner: string;
   source: Source;
   description: Description;
   recipients: string[];
@@ -107,28 +104,21 @@ export class Upload {
     const tooLarge = checkSize(pointerLength(description), { isPointer: true }, limits);
     if (tooLarge) throw tooLarge;
 
-    const isResumed = state.stored > 0;
     const size = await this.#step((pass) => this.#storeChunks(chunkBytes, maxBytes, pass));
     state.recipients = recipients;
     await this.#save(this.task);
-    const pointer = { ...description, id: state.id, key: state.key, size, chunkBytes };
-    await this.#step((step) => this.#finish(pointer, step, isResumed ? undefined : offer));
+    await this.#step((step) => this.#finish(step));
     this.task.waitsFor(undefined);
-    return pointer;
+    return { ...description, id: state.id, key: state.key, size, chunkBytes };
   }
 
-  /** Fails unless the relay has all chunks. `begunWith` identifies the connection that has carried the first. */
-  async #finish(pointer: Pointer, step: Task, begunWith?: Offer): Promise<void> {
-    const [{ id, sent, expiresAt }, { owner, recipients }] = [this.#state, this.plan];
+  /** Fails unless the relay has all chunks. */
+  async #finish(step: Task): Promise<void> {
+    const [{ id, sent, expiresAt }, { recipients }] = [this.#state, this.plan];
     // The chunks that the relay cannot reach may never come back.
     step.onStuck = (obstacle) => step.end(obstacle);
     const payload = { type: "AttachmentFinish", attachment_id: id, chunks: sent, recipient_ids: recipients };
     await this.channel.complete({ payload: { ...payload, ttl_secs: secondsUntil(expiresAt) } }, step);
-    // A node without this feature does not count the chunks. If others may have some, only fetching proves them.
-    const { offer } = await this.channel.node(step);
-    if (offer.canCatchUp || offer === begunWith) return;
-    const pieces = fetchPieces({ owner, pointer, offset: 0, progressed() {} }, step, this.channel);
-    while (!(await pieces.next()).done);
   }
 
   /** Runs work whose failure ends only this pass over the file, since another may follow. */

@@ -38,8 +38,6 @@ interface Session {
   /** Whether a message was left at the relay because it is larger than the whole inbox. */
   hasSkipped?: boolean;
   hasKept?: boolean;
-  /** Whether another node may serve the attachments that this one does not know. */
-  canFetch?: Promise<boolean>;
 }
 
 /** The inbox's view of the outbox. */
@@ -175,13 +173,12 @@ export class Inbox {
     return [...this.#assemblies.values()].some(({ status }) => status === "left") ? "handler_failed" : undefined;
   }
 
-  /** An older node cannot be asked again, so its report on the connection's backlog has to do. */
   async #catchUp(): Promise<Reason | undefined> {
     const session = this.#session;
     if (!session?.backlog) return "disconnected";
     // The sender of a message may have been blocked since its first chunks came.
     for (const file of this.#partialFiles()) if (this.#verdicts.isPostponed(file.first.from)) this.#judge(file);
-    const { reason } = session.connection.offer.canCatchUp ? await session.connection.catchUp() : session.backlog;
+    const { reason } = await session.connection.catchUp();
     await this.refresh();
     return reason ?? (session.missedBytes === undefined ? undefined : "inbox_full");
   }
@@ -241,7 +238,10 @@ export class Inbox {
       if (isBlocked) {
         await this.#handlers.decline(assembly);
         await this.#release(assembly);
-      } else if (!(session && assembly.first.isPointer && (await this.#leavesPointer(session, assembly)))) {
+      } else if (session && assembly.first.isPointer && !this.options.onAttachment) {
+        const detail = `an attachment from ${assembly.first.from} needs the option onAttachment`;
+        for (const { blobId } of this.#remove(assembly)) this.#keep(session, blobId, detail);
+      } else {
         await this.#handle(assembly, job);
       }
     });
@@ -263,21 +263,6 @@ export class Inbox {
         if (!this.#isStopped) this.report(new WaystationError("handler_failed", undefined, error));
       });
     }
-  }
-
-  /** Leaves a pointer at the relay if the application or all nodes are too old for it, and returns whether it did. */
-  async #leavesPointer(session: Session, assembly: Assembly): Promise<boolean> {
-    const { hasAttachments } = session.connection.offer;
-    const detail = `an attachment from ${assembly.first.from} needs`;
-    if (!this.options.onAttachment) {
-      for (const id of assembly.pieces.keys()) this.#keep(session, id, `${detail} the option onAttachment`);
-    } else if (hasAttachments || (await (session.canFetch ??= this.attachments.areOffered()))) {
-      return false;
-    } else {
-      this.report(new WaystationError("unsupported", `${detail} a newer node, and stays at the relay`));
-    }
-    this.#remove(assembly);
-    return true;
   }
 
   #receivePart(file: Assembly, piece: Piece): void {

@@ -47,7 +47,7 @@ export class Spool {
 
   /** Saves and acknowledges the pieces of a message, one write at a time. It skips a file that has become whole. */
   save(message: Assembly, pieces: Iterable<Piece> = message.pieces.values()): Promise<void> {
-    // An older library with the same store would take a pointer for a message.
+    // A pointer stays at the relay until it is handled, since its download may be left to a later client.
     if (message.first.isPointer) return Promise.resolve();
     const { status } = message;
     const saving = this.#last.then(async () => {

@@ -5,7 +5,7 @@
 
 import type { WaystationError } from "../errors.js";
 import { type Connection, NEGLIGIBLE_BYTES } from "../relay/connection.js";
-import type { Limits, Offer } from "../relay/protocol.js";
+import type { Limits } from "../relay/protocol.js";
 import type { Transfer } from "./transfer.js";
 
 const MIN_FIRST_WINDOW = 4;
@@ -78,10 +78,10 @@ export class Queue {
     return first && overtakes(transfer, first) ? "overtaking" : "inOrder";
   }
 
-  hasRoom(offer: Offer, limits: Limits): boolean {
+  hasRoom(limits: Limits): boolean {
     // A full mailbox wastes a whole window, so the first one costs about two seconds of the rate.
     this.#window ??= Math.max(MIN_FIRST_WINDOW, limits.messagesPerMinute / 30);
-    return !this.isBroken && this.inFlight < (offer.hasChains ? this.#window : 1);
+    return !this.isBroken && this.inFlight < this.#window;
   }
 
   /** Counts the end of a blob's flight. The window doubles with each round trip, and closes with a failure. */

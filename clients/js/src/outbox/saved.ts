@@ -4,10 +4,9 @@ import { messageId, type Position } from "../numbering.js";
 import type { Records } from "../stores/records.js";
 import type { Terms } from "./transfer.js";
 
-/** Older versions of the library, which may share the store, read only the first. They would ignore the terms. */
+/** The stores on devices have sends under each of these prefixes. */
 const PLAIN = "outbox.";
 const WITH_TERMS = "outbox2.";
-/** No older version reads these, or it would send a pointer as a message. */
 const POINTER = "pointer.";
 const ALL = ["outbox", POINTER];
 

@@ -167,15 +167,15 @@ export class Scheduler {
     this.run();
   }
 
-  #next({ connection, limits }: Session, queue: Queue): Transfer | undefined {
-    const head = queue.hasRoom(connection.offer, limits) ? queue.head : undefined;
+  #next({ limits }: Session, queue: Queue): Transfer | undefined {
+    const head = queue.hasRoom(limits) ? queue.head : undefined;
     if (queue.inFlight === 0) head?.rewind();
     return head?.message.isReady ? head : undefined;
   }
 
   /** Sends the transfer's next chunk to all who have it next, or returns false to wait for one who soon will. */
   #start(session: Session, first: Transfer, lane: Lane): boolean {
-    const most = copiesPerFrame(first, session.connection.offer, session.limits);
+    const most = copiesPerFrame(first, session.limits);
     const transfers = [first];
     let isEarly = false;
     for (const other of first.message.transfers) {
@@ -192,7 +192,7 @@ export class Scheduler {
 
   async #transmit(session: Session, first: Transfer, transfers: Transfer[]): Promise<void> {
     const { connection, limits, pacer } = session;
-    const error = checkTransfer(first, connection.offer, limits);
+    const error = checkTransfer(first, limits);
     if (error) return transfers.forEach(({ events }) => events.failed(error));
     const sizes = this.#chunkSize.limitsFor(first.total, limits);
     const copies = transfers.map((transfer) => {
@@ -258,7 +258,7 @@ export class Scheduler {
     } else {
       const others = [...this.#queues.values()].filter((other) => other !== queue && other.obstacles.inOrder?.refusals);
       pauseMs = Math.max(pauseMs, others.length * pacer.retryIntervalMs, backoff(refusals++, LONGEST_BACKOFF_MS));
-      if (isWasted) pauseMs = Math.max(pauseMs, pauseAfterWaste(wasted++, connection.offer));
+      if (isWasted) pauseMs = Math.max(pauseMs, pauseAfterWaste(wasted++));
       queue.isBehind = true;
     }
     const isBlocking = lacksRoom(error) && !mayMove;
@@ -279,9 +279,8 @@ export class Scheduler {
   }
 }
 
-function isWorthAsking({ connection, limits }: Session, transfer: Transfer, { error, mayFit }: Obstacle): boolean {
-  if (!connection.offer.tellsRoom || !lacksRoom(error) || mayFit) return false;
-  return transfer.nextBlobBytes(limits) > SMALL_BLOB_BYTES;
+function isWorthAsking({ limits }: Session, transfer: Transfer, { error, mayFit }: Obstacle): boolean {
+  return lacksRoom(error) && !mayFit && transfer.nextBlobBytes(limits) > SMALL_BLOB_BYTES;
 }
 
 /** A chunk that will probably be refused waits for an idle line, and one that overtakes has room beside the file's. */

@@ -6,7 +6,7 @@ import { WaystationError } from "../errors.js";
 import type { Identity } from "../identity.js";
 import { messageId } from "../numbering.js";
 import type { Connection } from "../relay/connection.js";
-import type { Answer, Limits, Offer } from "../relay/protocol.js";
+import type { Answer, Limits } from "../relay/protocol.js";
 import { secondsUntil } from "../time.js";
 import { checkSize, chunkBytesOf, type Terms, type Transfer } from "./transfer.js";
 
@@ -22,19 +22,16 @@ export interface Copy {
 }
 
 /** Returns the reason if this node can never take the rest of the transfer. */
-export function checkTransfer(transfer: Transfer, offer: Offer, limits: Limits): WaystationError | undefined {
+export function checkTransfer(transfer: Transfer, limits: Limits): WaystationError | undefined {
   const { terms } = transfer.message;
-  const lacks = (option: string) => new WaystationError("unsupported", `${option} needs a newer node`);
   if (transfer.isWithdrawn) return undefined;
   if (terms.expiresAt && terms.expiresAt <= Date.now()) return new WaystationError("expired");
-  if (terms.expiresAt && !offer.hasLifetimes) return lacks("lifetimeMs");
-  if (terms.isQuiet && !offer.canBeQuiet) return lacks("wake: false");
   return checkSize(transfer.total - transfer.sent, terms, limits);
 }
 
 /** Returns how many recipients can get the transfer's next chunk with one frame. */
-export function copiesPerFrame({ message, total, offset }: Transfer, offer: Offer, limits: Limits): number {
-  if (!message.terms.isShared || !offer.hasMulticast) return 1;
+export function copiesPerFrame({ message, total, offset }: Transfer, limits: Limits): number {
+  if (!message.terms.isShared) return 1;
   const room = limits.blobBytes - Math.min(total - offset, chunkBytesOf(message.terms, limits));
   return Math.max(1, Math.min(MAX_COPIES, Math.floor(room / COPY_BYTES)));
 }

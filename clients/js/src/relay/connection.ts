@@ -22,8 +22,8 @@ export interface ConnectionEvents {
   connected(connection: Connection, limits: Limits): void;
   delivered(delivery: Delivery): void;
   caughtUp(result: CaughtUp): void;
-  /** Is called once. A node that refuses the handshake tells its time. */
-  ended(error: WaystationError, serverTimeMs?: number): void;
+  /** Is called once. */
+  ended(error: WaystationError): void;
 }
 
 interface Request {
@@ -113,14 +113,14 @@ export class Connection {
     this.#send(this.#newId(), { type: "Acknowledgment", message_id: blobId, status: "ReceivedByRecipient" });
   }
 
-  end(error: WaystationError, serverTimeMs?: number): void {
+  end(error: WaystationError): void {
     if (this.#phase === "ended") return;
     this.#phase = "ended";
     clearTimeout(this.#timer);
     destroySocket(this.#socket, error.reason);
     for (const request of this.#requests.splice(0)) request.resolve(request.answers);
     this.#caughtUp?.resolve({ complete: false, reason: error.reason });
-    this.events.ended(error, serverTimeMs);
+    this.events.ended(error);
   }
 
   #closed(code: number, reason: string): void {
@@ -194,13 +194,13 @@ export class Connection {
   }
 
   #finishHandshake(frame: Incoming): void {
-    if (frame.type === "refusal") return this.end(relayError(frame.reason), frame.serverTimeMs);
+    if (frame.type === "refusal") return this.end(relayError(frame.reason));
     if (frame.type === "challenge" && !this.#hasResponded) {
       this.#hasResponded = true;
       this.#greet(frame.challenge);
     }
     if (frame.type !== "handshake") return;
-    if (!frame.hasFeatures) return this.end(new WaystationError("outdated_node", this.url));
+    if (frame.isOutdated) return this.end(new WaystationError("outdated_node", this.url));
     this.#phase = "backlog";
     this.offer = frame.offer;
     clearTimeout(this.#timer);

@@ -18,7 +18,7 @@ const LONGEST_BACKOFF_MS = 15_000;
 /** A shorter connection counts as a failure, so that a node which accepts clients and drops them is not hammered. */
 const STABLE_MS = 5000;
 /** The same node serves the next connection, because it is not at fault. */
-const SAME_NODE: Reason[] = ["clock_skew", "inbox_full", "token_expired"];
+const SAME_NODE: Reason[] = ["inbox_full", "token_expired"];
 const AT_ONCE: Reason[] = [...SAME_NODE, "draining"];
 const BAD_LINE: Reason[] = ["disconnected", "unresponsive"];
 /** Trying the same node again would not help. */
@@ -94,7 +94,7 @@ export class Dialer {
     const prove = (challenge?: string): object => {
       const preferences = this.events.preferences();
       if (challenge) return { ...response(this.identity, challenge, preferences), ...this.#parts.resume() };
-      if (!this.#sockets.areProven(this.url)) return firstHandshake(this.identity, this.clock.now(), preferences);
+      if (!this.#sockets.areProven(this.url)) return firstHandshake(this.identity, preferences);
       return { ...unsigned(this.identity, preferences), ...this.#parts.resume() };
     };
     const watchdog = this.#watchdogs.get(this.url) ?? new Watchdog(this.answerTimeoutMs);
@@ -111,7 +111,7 @@ export class Dialer {
           this.#admitted(connection, token);
           this.events.connected(connection, limits);
         },
-        ended: (error, serverTimeMs) => this.#redial(error, serverTimeMs),
+        ended: (error) => this.#redial(error),
       });
     } catch (cause) {
       // A browser throws if a page from https:// opens ws://. Its error may quote the URL with the token.
@@ -129,10 +129,9 @@ export class Dialer {
     this.#renewal.start(token);
   }
 
-  #redial(error: WaystationError, serverTimeMs?: number): void {
+  #redial(error: WaystationError): void {
     this.#renewal?.stop();
     if (this.#isStopped) return;
-    if (serverTimeMs !== undefined) this.clock.set(serverTimeMs);
     this.tokens.failed(error);
     const isPermanent = PERMANENT.includes(error.reason) || this.tokens.isPermanent(error);
     this.#permanentFailures = isPermanent ? this.#permanentFailures + 1 : 0;

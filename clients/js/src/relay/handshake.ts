@@ -1,8 +1,7 @@
 /**
  * Proves the key, without signing anything that a server could keep for later.
  *
- * The nonce of the first handshake asks for a challenge, so a node that knows challenges never accepts it as a proof.
- * Older nodes do, within a minute of its time, which therefore must not lie in the future.
+ * The nonce of the first handshake asks for a challenge, so a node never accepts it as a proof, and ignores its time.
  */
 
 import { bytesToHex, concatBytes, createView, hexToBytes, randomBytes } from "@noble/ciphers/utils.js";
@@ -17,11 +16,10 @@ export interface Preferences {
   held?: string[];
 }
 
-/** `relayTimeMs` is only a server's word, so it can set the device's clock back, but not forward. */
-export function firstHandshake(identity: Identity, relayTimeMs: number, preferences: Preferences): object {
+export function firstHandshake(identity: Identity, preferences: Preferences): object {
   const nonce = randomBytes(32);
   nonce.set(new TextEncoder().encode("challenge"));
-  const timestamp = Math.floor(Math.min(relayTimeMs, Date.now()) / 1000);
+  const timestamp = Math.floor(Date.now() / 1000);
   const signed = concatBytes(nonce, new Uint8Array(8));
   createView(signed).setBigUint64(nonce.length, BigInt(timestamp));
   const proof = { identity_public_key: identity.id, nonce: bytesToHex(nonce), timestamp };

@@ -6,6 +6,8 @@ import { count, members, text } from "../json.js";
 import type { RefusedSender } from "../types.js";
 
 export const FEATURES = ["answers", "raw"];
+/** The newest feature that the library relies on. Every node has it since 0.5.0, and then also has all the others. */
+const REQUIRED_FEATURE = "catch_up";
 export const LONGEST_RETRY_AFTER_MS = 300_000;
 const TEMPORARY = ["node_full", "unavailable", "rate_limited", "mailbox_full", "sender_share"];
 
@@ -29,16 +31,6 @@ export interface Offer {
   serverTimeMs?: number;
   /** Whether a token has admitted the connection. Only then does the node take a new one. */
   takesTokens?: boolean;
-  hasChains?: boolean;
-  hasMulticast?: boolean;
-  hasLifetimes?: boolean;
-  /** Whether a blob can be stored without causing a push. */
-  canBeQuiet?: boolean;
-  canRefuse?: boolean;
-  /** Whether the node answers `RoomQuery`. */
-  tellsRoom?: boolean;
-  canCatchUp?: boolean;
-  hasAttachments?: boolean;
   /** The size of the largest attachment. */
   attachmentBytes?: number;
   hasPush?: boolean;
@@ -64,7 +56,6 @@ export interface Refusal {
   id: string;
   reason: string;
   retryAfterMs?: number;
-  serverTimeMs?: number;
 }
 
 export type Answer = Refusal | { type: "success"; id: string; senders?: RefusedSender[]; data?: Uint8Array };
@@ -73,7 +64,7 @@ export type Incoming =
   | Answer
   | Delivery
   | Part
-  | { type: "handshake"; hasFeatures: boolean; limits: Limits; offer: Offer }
+  | { type: "handshake"; isOutdated: boolean; limits: Limits; offer: Offer }
   | { type: "challenge"; challenge: string }
   | { type: "caughtUp"; complete: boolean; reason: string }
   | { type: "close"; code: number; reason: string }
@@ -132,19 +123,11 @@ function parseHandshake(payload: Record<string, unknown>): Incoming {
   const offered = Array.isArray(payload.features) ? payload.features : [];
   return {
     type: "handshake",
-    hasFeatures: FEATURES.every((feature) => offered.includes(feature)),
+    isOutdated: !offered.includes(REQUIRED_FEATURE),
     limits: parseLimits(members(payload.limits)),
     offer: {
       serverTimeMs: count(payload.server_time_ms),
       takesTokens: offered.includes("token"),
-      hasChains: offered.includes("chain"),
-      hasMulticast: offered.includes("multicast"),
-      hasLifetimes: offered.includes("ttl"),
-      canBeQuiet: offered.includes("wake") || !offered.includes("push"),
-      canRefuse: offered.includes("refuse"),
-      tellsRoom: offered.includes("room"),
-      canCatchUp: offered.includes("catch_up"),
-      hasAttachments: offered.includes("attachments"),
       attachmentBytes: count(members(payload.limits).attachment_bytes),
       hasPush: offered.includes("push"),
       pushKey: text(payload.push_key) || undefined,
@@ -162,7 +145,6 @@ function parseAcknowledgment(payload: Record<string, unknown>): Incoming {
     id,
     reason: text(payload.reason),
     retryAfterMs: retryAfterMs && Math.min(retryAfterMs, LONGEST_RETRY_AFTER_MS),
-    serverTimeMs: count(payload.server_time_ms),
   };
 }
 

@@ -2,7 +2,6 @@
 
 import type { WaystationError } from "../errors.js";
 import { backoff } from "../time.js";
-import type { Offer } from "./protocol.js";
 
 const MINUTE_MS = 60_000;
 const FIRST_STAY_MS = 15_000;
@@ -16,8 +15,8 @@ export function roomQuery(to: string, bytes: number): { type: string; recipient_
 }
 
 /** Returns the pause after a chunk was uploaded in vain, which is four times as long as after the time before. */
-export function pauseAfterWaste(earlier: number, offer: Offer): number {
-  return backoff(2 * earlier, (offer.tellsRoom ? 5 : 30) * MINUTE_MS);
+export function pauseAfterWaste(earlier: number): number {
+  return backoff(2 * earlier, 5 * MINUTE_MS);
 }
 
 /**

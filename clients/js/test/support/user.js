@@ -32,9 +32,9 @@ export function startReader(t, nodes, options) {
 }
 
 /** Starts two nodes, and resolves when a client at either gets a complete backlog that has a blob of the other. */
-export async function startPair(t, settings = {}, binary = undefined) {
-  const first = await startNode(t, settings, binary);
-  const nodes = [first, await startNode(t, { ...settings, RELAY_CLUSTER_SEEDS: first.gossip }, binary)];
+export async function startPair(t, settings = {}) {
+  const first = await startNode(t, settings);
+  const nodes = [first, await startNode(t, { ...settings, RELAY_CLUSTER_SEEDS: first.gossip })];
   for (const [from, to] of [nodes, nodes.toReversed()]) {
     const identity = current.Identity.generate();
     await leave(from, identity, [identity, "The nodes know each other."]);
@@ -57,7 +57,7 @@ export async function leave(node, identity, ...messages) {
 export async function countBlobs(node, identity) {
   const socket = new WebSocket(node.url);
   await once(socket, "open");
-  socket.send(encodeRequest("count", firstHandshake(identity, Date.now())));
+  socket.send(encodeRequest("count", firstHandshake(identity)));
   let count = 0;
   for await (const [frame] of on(socket, "message")) {
     const { type, challenge } = parseIncoming(frame);
