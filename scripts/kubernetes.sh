@@ -1,12 +1,11 @@
 #!/usr/bin/env bash
 # Type the commands of the chart's README on a real Kubernetes, under load, and check that nothing is lost.
 #
-# usage: [BINARY=FILE] [NODES=1] [BACKUP_MB=1000] [SCENARIOS=NAMES] [RELEASE=VERSION] kubernetes.sh [PYTEST_OPTION…]
+# usage: [BINARY=FILE] [NODES=1] [BACKUP_MB=1000] [SCENARIOS=NAMES] kubernetes.sh [PYTEST_OPTION…]
 #   BINARY     the binary to put into the image [default: the one that was built last]
 #   NODES      machines of the cluster
 #   BACKUP_MB  size of the backup that back_up_and_restore streams
 #   SCENARIOS  tests without their `test_`; those of test_administration.py need `install` too [default: all]
-#   RELEASE    what sync_over_the_released_chart upgrades [default: each that tests/chart/released.py prints]
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -34,13 +33,11 @@ save_image() {
 }
 
 # Nothing can be fetched inside the cluster's network, so Python's modules, PostgreSQL and the images come first.
-versions=$(scripts/python.sh -m tests.chart.released)
+scripts/python.sh -c pass
 ! is_chosen 'databases|move_in' || scripts/tools/postgres-programs.sh >/dev/null
 if is_chosen released; then
-    for version in $versions; do
-        released=$(RELEASE=$version scripts/with-release.sh --print)
-        save_image "$released" "$version"
-    done
+    released=$(scripts/with-release.sh --print)
+    save_image "$released" released
 fi
 save_image "$BINARY" v1
 "${stop_engine[@]}"

@@ -12,7 +12,7 @@ from tests.harness.tools import ROOT, provided
 
 CHART = ROOT / "helm" / "waystation"
 VALUE_SETS = {path.stem.removesuffix("-values"): path for path in sorted(CHART.glob("ci/*-values.yaml"))}
-PROGRAMS = {"helm3": "helm3", "helm4": "helm"}
+PROGRAMS = {"helm3": "3", "helm4": "4"}
 RELEASE = "relay"
 NAME = f"{RELEASE}-waystation"
 NAMESPACE = "messaging"
@@ -24,7 +24,7 @@ ENVIRONMENT = {"PATH": os.environ["PATH"], "HOME": HOME.name, "KUBECONFIG": os.d
 
 
 def run(helm: str, *arguments: str | Path) -> subprocess.CompletedProcess[str]:
-    command = [provided("tools/helm.sh") / PROGRAMS[helm], *arguments, "--namespace", NAMESPACE]
+    command = [provided("tools/helm.sh", PROGRAMS[helm]) / "helm", *arguments, "--namespace", NAMESPACE]
     return subprocess.run(command, env=ENVIRONMENT, check=False, capture_output=True, text=True, timeout=60)
 
 

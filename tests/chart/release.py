@@ -1,13 +1,9 @@
 """A release of the chart, as Helm and others change it."""
 
 import json
-import shutil
-import tempfile
 from base64 import b64encode
 from collections.abc import Callable
 from pathlib import Path
-
-import yaml
 
 from tests.chart import helm
 from tests.chart.api import ApiServer, path
@@ -24,18 +20,6 @@ class Release:
 
     def install(self, *values: str | Path) -> list[dict]:
         return self.change(helm.succeed, "install", *values)
-
-    def install_without(self, unknown: list[str], *values: str | Path) -> None:
-        """Installs a chart that lacks these defaults, as an older one does. `--reuse-values` then lacks them too."""
-        defaults = yaml.safe_load((CHART / "values.yaml").read_text(encoding="utf-8"))
-        for name in unknown:
-            parent, _, key = name.rpartition(".")
-            (defaults[parent] if parent else defaults).pop(key)
-        with tempfile.TemporaryDirectory() as folder:
-            self.chart = shutil.copytree(CHART, Path(folder, CHART.name))
-            (self.chart / "values.yaml").write_text(yaml.safe_dump(defaults), encoding="utf-8")
-            self.install(*values)
-        self.chart = CHART
 
     def upgrade(self, *values: str | Path) -> list[dict]:
         """The objects that Helm says it has made."""

@@ -31,7 +31,7 @@ def test_fragments_are_merged(program):
     relay = {"name": "waystation", "env": [variable], "volumeMounts": [mount], "lifecycle": DELETE,
              "ports": [{"name": "p2p"} | DELETE], "securityContext": {"readOnlyRootFilesystem": False}}
     spec = {"containers": [sidecar, relay], "securityContext": {"$patch": "replace", "runAsUser": 1000680000},
-            "topologySpreadConstraints": None, "volumes": []}
+            "topologySpreadConstraints": DELETE, "volumes": []}
     claim = {"metadata": {"name": "data", "annotations": {"backup": "daily"}}}
     merge = {"pod": {"metadata": {"annotations": {"mesh": True}}, "spec": spec},
              "statefulSet": {"spec": {"minReadySeconds": 0, "volumeClaimTemplates": [claim]}}}
@@ -51,6 +51,13 @@ def test_fragments_are_merged(program):
     for other in pods(objects)[1:]:
         assert other["metadata"]["annotations"]["mesh"] == "true"
         assert len(other["spec"]["containers"]) == 1 and other["spec"]["securityContext"] == pod["securityContext"]
+
+
+def test_a_null_removes_a_field(program):
+    """The chart is not a subchart here, because Helm 4.2 drops a null from the values of a parent."""
+    values = "merge.pod.spec.topologySpreadConstraints=null"
+    objects = helm.parse(helm.succeed(program, "template", helm.RELEASE, CHART, "--set", values))
+    assert "topologySpreadConstraints" not in pods(objects)[0]["spec"]
 
 
 def test_global_values_are_followed(program):

@@ -92,8 +92,8 @@ def test_the_ingress_has_no_access_log():
         assert ingress["metadata"].get("annotations", {}).get(ACCESS_LOG) == expected, values
 
 
-def test_admission_and_push_are_added_to_the_values_of_an_older_chart(release):
-    release.install_without(["auth", "webPush", "networkPolicy.https"], "--set", f"{EGRESS},ingress.enabled=true")
+def test_admission_and_push_are_added_to_a_release(release):
+    release.install("--set", f"{EGRESS},ingress.enabled=true")
 
     release.upgrade("--reuse-values", "--set", f"{AUTH},{PUSH}")
     assert {"RELAY_AUTH_SECRET_FILE", "RELAY_WEB_PUSH_CONTACT"} <= variables(release.live("StatefulSet")).keys()

@@ -83,12 +83,3 @@ def test_nodes_move_out_step_by_step(release):
     strategy = release.live("StatefulSet")["spec"]["updateStrategy"]
     default = {"type": "RollingUpdate", "rollingUpdate": {"partition": 0}}
     assert strategy == default, f"the first node stays on the database: {strategy}"
-
-
-def test_nodes_move_in_with_the_values_of_an_older_chart(release):
-    unknown = ["postgres", "autoscaling.scaleDown", "networkPolicy.postgres", "networkPolicy.postgresPort"]
-    release.install_without(unknown, "--set", EGRESS)
-    release.put_databases("db-app")
-    release.upgrade("--reuse-values", "--set", POSTGRES)
-    assert variables(release.live("StatefulSet"))["RELAY_POSTGRES_URL_FILE"] == "/etc/waystation/postgres/uri"
-    assert {"ports": [{"port": 5432, "protocol": "TCP"}]} in release.live("NetworkPolicy")["spec"]["egress"]

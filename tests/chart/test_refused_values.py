@@ -56,6 +56,7 @@ REFUSED = {
     "resources.requests.memory=2Gi": ["resources.limits.memory: 1Gi", "set it to 2Gi or more"],
     "ingress.enabled=yes": ["ingress", "enabled", "boolean"],
     "ingress=null": ["ingress"],
+    "vault=null,evacuationTimeoutSeconds=null": ["vault", "evacuationTimeoutSeconds"],
     "federation.enabled=true,region=eu": ["federation.enabled", "set federation.existingSecret"],
     f"{FEDERATION},region=default": ["region: clusters that federate need different names"],
     f"{FEDERATION},federation.tls.existingSecret=tls": ["federation.existingSecret", "remove it or"],

@@ -41,21 +41,6 @@ def test_no_rollback_brings_back_a_replaced_secret(release):
     assert not release.server.names("Role")
 
 
-@pytest.mark.parametrize("version", released.VERSIONS)
-def test_a_released_chart_takes_the_secrets_over(release, version, tmp_path):
-    release.install("--set", "admin.enabled=true")
-    made = generated_secrets(release)
-    release.chart = released.chart(version, tmp_path)
-    release.upgrade("--set", "admin.enabled=true")
-    release.chart = CHART
-    release.upgrade("--set", "admin.enabled=true")
-    rollback = (release.program, "rollback", helm.RELEASE, "2", *release.options)
-    # As docs/upgrades.md says, Helm fails once at an object that the current revision lacks.
-    assert "Secret with the name" in helm.fail(*rollback)
-    helm.succeed(*rollback)
-    assert generated_secrets(release) == made
-
-
 def generated_secrets(release: Release) -> list[dict]:
     return [release.live("Secret", f"{NAME}-{name}")["data"] for name in ("cluster", "admin")]
 
@@ -76,15 +61,17 @@ def test_installs_with_other_claims(release, name):
     compare(release, name, release.upgrade("--values", VALUE_SETS[name], "--set", "podAnnotations.changed=yes"))
 
 
-@pytest.mark.parametrize("version", released.VERSIONS)
-def test_upgrades_from_a_released_chart(release, version, tmp_path):
-    release.chart = released.chart(version, tmp_path)
-    release.install("--set", "admin.enabled=true,replicaCount=3")
+@pytest.mark.parametrize("option", ["--reuse-values", "--reset-then-reuse-values"])
+def test_upgrades_from_the_released_chart_and_rolls_back(release, option, tmp_path):
+    release.chart = released.chart(tmp_path)
+    first = release.install("--set", "admin.enabled=true,replicaCount=3")
     made = generated_secrets(release)
     release.chart = CHART
-    for option in ("--reuse-values", "--reset-then-reuse-values"):
-        compare(release, option, release.upgrade(option))
-        assert generated_secrets(release) == made, "the upgrade has made other secrets"
+    compare(release, option, release.upgrade(option))
+    assert generated_secrets(release) == made, "the upgrade has made other secrets"
+    helm.succeed(release.program, "rollback", helm.RELEASE, *release.options)
+    compare(release, "rollback", first)
+    assert generated_secrets(release) == made, "the rollback has made other secrets"
 
 
 def test_upgrades_to_another_version(release, tmp_path):

@@ -99,8 +99,6 @@ def test_nodes_with_one_peer_id_share_the_service():
 def test_enabled_services_are_listed():
     for values, expected in {
         "p2p.enabled=false": None,
-        # As after `--reuse-values` on a release of an earlier chart.
-        "vault=null,mailbox=null,tls=null": None,
         "vault.enabled=false": "mailbox,p2p",
         "mailbox.enabled=false,turn.existingSecret=turn,turn.publicHost=turn.example": "vault,p2p,turn",
         "vault.enabled=false,mailbox.enabled=false,p2p.enabled=false,turn.enabled=true": "turn",

@@ -4,8 +4,6 @@ import json
 import subprocess
 from pathlib import Path
 
-import pytest
-
 from tests.chart import released
 from tests.containers.load import Load
 from tests.containers.nodes import fixed
@@ -95,17 +93,18 @@ async def test_restart_without_the_api_server():
     lost_nodes_are()
 
 
-@pytest.mark.parametrize("version", released.VERSIONS)
-async def test_sync_over_the_released_chart(version, tmp_path):
-    """A release's chart and image are upgraded under load, and keep their secrets. Then a node leaves and returns."""
+async def test_sync_over_the_released_chart_and_back(tmp_path):
+    """Under load, the last release's chart and image are upgraded, lose a node, and come back. The secrets stay."""
     await release.remove()
-    await sync(3, str(released.chart(version, tmp_path)), image=IMAGE | {"tag": version})
+    last_release = {"chart": str(released.chart(tmp_path)), "image": IMAGE | {"tag": "released"}}
+    await sync(3, **last_release)
     first, written, address = await secrets(), await release.store_at_each_pod(), await release.service()
     async with Load(fixed(address)) as load:
         await sync(3)
+        written |= await release.store_at_each_pod()
         await sync(2)
+        await sync(3, **last_release)
     assert await secrets() == first
     await release.read(written, address)
     await load.check()
-    await sync(3)
     lost_nodes_are()

@@ -1,16 +1,16 @@
 {{/* Admission by tokens. */}}
 
-{{/* The values of `auth`. After `helm upgrade --reuse-values`, a release of an earlier chart has no defaults. */}}
+{{/* The values of `auth` as YAML, with what follows from them. */}}
 {{- define "waystation.auth" -}}
-{{- $auth := .Values.auth | default dict -}}
-{{- $jwks := $auth.jwks | default dict -}}
-enabled: {{ $auth.enabled | default false }}
+{{- $auth := .Values.auth -}}
+{{- $jwks := $auth.jwks -}}
+enabled: {{ toJson $auth.enabled }}
 hasSecret: {{ or (not (empty $auth.existingSecret)) (not (or $auth.discovery $jwks.url $jwks.keys)) }}
-existingSecret: {{ $auth.existingSecret | default "" | quote }}
-secondary: {{ $auth.secondary | default false }}
+existingSecret: {{ quote $auth.existingSecret }}
+secondary: {{ toJson $auth.secondary }}
 url: {{ $jwks.url | default "" | quote }}
-keys: {{ $jwks.keys | default list | toJson }}
-discovery: {{ $auth.discovery | default false }}
+keys: {{ toJson $jwks.keys }}
+discovery: {{ toJson $auth.discovery }}
 {{- range list "issuer" "audience" "audienceClaim" "httpNetworks" }}
 {{ . }}: {{ get $auth . | default "" | include "waystation.text" | quote }}
 {{- end }}

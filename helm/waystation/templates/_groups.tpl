@@ -4,7 +4,7 @@ The first group has the release's own name and values, and each entry of `postgr
 */}}
 
 {{- define "waystation.databases" -}}
-{{- (.Values.postgres | default dict).databases | default dict | toJson -}}
+{{- .Values.postgres.databases | default dict | toJson -}}
 {{- end -}}
 
 {{/* Not empty unless all nodes belong to entries of `postgres.databases`. */}}

@@ -45,7 +45,7 @@ app.kubernetes.io/instance: {{ .root.Release.Name | quote }}
 
 {{/* The service account of the nodes. Released values keep `default`, which may have pull secrets or permissions. */}}
 {{- define "waystation.serviceAccount" -}}
-{{- $account := .Values.serviceAccount | default dict -}}
+{{- $account := .Values.serviceAccount -}}
 {{- or $account.name (and $account.create (include "waystation.fullname" .)) "default" -}}
 {{- end -}}
 

@@ -24,7 +24,7 @@ httpGet: {path: {{ .path }}, port: metrics}
 {{/* The fields that all pods of the chart have. */}}
 {{- define "waystation.anyPod" -}}
 enableServiceLinks: false
-automountServiceAccountToken: {{ (.Values.serviceAccount | default dict).automount | default false }}
+automountServiceAccountToken: {{ .Values.serviceAccount.automount | default false }}
 serviceAccountName: {{ include "waystation.serviceAccount" . | quote }}
 {{- $pullSecrets := list }}
 {{- range concat (.Values.imagePullSecrets | default list) ((.Values.global | default dict).imagePullSecrets | default list) }}

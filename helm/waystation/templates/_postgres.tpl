@@ -1,8 +1,8 @@
 {{/* Nodes that keep their blobs in PostgreSQL, and the way in and out. */}}
 
-{{/* The values of `postgres`. After `helm upgrade --reuse-values`, a release that began without them has no defaults. */}}
+{{/* The values of `postgres`. An entry of `postgres.databases` takes their place, and gets no defaults from Helm. */}}
 {{- define "waystation.postgres" -}}
-{{- $values := .Values.postgres | default dict -}}
+{{- $values := .Values.postgres -}}
 existingSecret: {{ $values.existingSecret | default "" | quote }}
 key: {{ $values.key | default "uri" | quote }}
 caSecret: {{ dig "tls" "caSecret" "" $values | quote }}

@@ -41,7 +41,7 @@ auth.existingSecret:
   keys: {{ list "auth-secret" (ternary "auth-secondary-secret" "" .secondary) | compact | toJson }}
 {{- end }}
 {{- end }}
-{{- with (include "waystation.webPush" . | fromYaml).existingSecret }}
+{{- with .Values.webPush.existingSecret }}
 webPush.existingSecret:
   name: {{ quote . }}
   keys: [web-push-key]

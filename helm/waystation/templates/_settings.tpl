@@ -14,17 +14,12 @@
 {{- $id -}}
 {{- end -}}
 
-{{/* Whether the value `enabled` of a service is not false. A release of an earlier chart may lack it. */}}
-{{- define "waystation.isServed" -}}
-{{- if dig "enabled" true (. | default dict) }}true{{ end -}}
-{{- end -}}
-
 {{/* The services, with commas between. Credentials for another TURN server count as TURN. */}}
 {{- define "waystation.services" -}}
 {{- $givesCredentials := and .Values.p2p.enabled .Values.turn.existingSecret -}}
 {{- $services := list -}}
-{{- if include "waystation.isServed" .Values.vault }}{{ $services = append $services "vault" }}{{ end -}}
-{{- if include "waystation.isServed" .Values.mailbox }}{{ $services = append $services "mailbox" }}{{ end -}}
+{{- if .Values.vault.enabled }}{{ $services = append $services "vault" }}{{ end -}}
+{{- if .Values.mailbox.enabled }}{{ $services = append $services "mailbox" }}{{ end -}}
 {{- if .Values.p2p.enabled }}{{ $services = append $services "p2p" }}{{ end -}}
 {{- if or .Values.turn.enabled $givesCredentials }}{{ $services = append $services "turn" }}{{ end -}}
 {{- join "," $services -}}
@@ -81,7 +76,7 @@ RELAY_TLS_CERT: /etc/waystation/tls/tls.crt
 RELAY_TLS_KEY: /etc/waystation/tls/tls.key
 {{- end }}
 {{- end }}
-{{- if not (and (include "waystation.isServed" .Values.vault) (include "waystation.isServed" .Values.mailbox)) }}
+{{- if not (and .Values.vault.enabled .Values.mailbox.enabled) }}
 RELAY_SERVICES: {{ include "waystation.services" . | quote }}
 {{- end }}
 RELAY_METRICS_ADDR: {{ printf "%s:9090" $host | quote }}
@@ -110,8 +105,8 @@ RELAY_AUTH_DISCOVERY: {{ quote .discovery }}
 RELAY_AUTH_HTTP_NETWORKS: {{ quote .httpNetworks }}
 RELAY_AUTH_SERVICES: {{ include "waystation.text" .services | quote }}
 {{- end }}
-{{- with include "waystation.webPush" . | fromYaml }}
-RELAY_WEB_PUSH_CONTACT: {{ quote .contact }}
+{{- with .Values.webPush }}
+RELAY_WEB_PUSH_CONTACT: {{ .contact | default "" | quote }}
 {{- if .existingSecret }}
 RELAY_WEB_PUSH_KEY_FILE: /etc/waystation/web-push-key
 {{- end }}

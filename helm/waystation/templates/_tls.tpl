@@ -1,23 +1,20 @@
 {{/* The TLS port for clients. */}}
 
-{{/*
-The values of `tls` as YAML, with `enabled`. After `helm upgrade --reuse-values`, a release of an earlier chart has none
-of them.
-*/}}
+{{/* The values of `tls` as YAML, with `enabled`. */}}
 {{- define "waystation.tls" -}}
-{{- $tls := .Values.tls | default dict -}}
-{{- $port := $tls.port | default 443 | int -}}
+{{- $tls := .Values.tls -}}
+{{- $port := int $tls.port -}}
 {{- $public := $tls.publicAddress | default (first ($tls.domains | default list)) | default "" -}}
 {{- if regexMatch "^[^\\[]*:.*:" $public }}{{ $public = printf "[%s]" $public }}{{ end -}}
 {{- /* Without a port, clients would be told that of the pods. */ -}}
 {{- if and $public (not (regexMatch ":[0-9]+$" $public)) }}{{ $public = printf "%s:%d" $public $port }}{{ end -}}
 enabled: {{ not (empty (or $tls.domains $tls.existingSecret)) }}
 domains: {{ $tls.domains | default list | toJson }}
-existingSecret: {{ $tls.existingSecret | default "" | quote }}
+existingSecret: {{ quote $tls.existingSecret }}
 publicAddress: {{ quote $public }}
 port: {{ $port }}
-nodePort: {{ $tls.nodePort | default 0 | int }}
-containerPort: {{ $tls.containerPort | default 8443 | int }}
+nodePort: {{ int $tls.nodePort }}
+containerPort: {{ int $tls.containerPort }}
 {{- end -}}
 
 {{- define "waystation.check.tls" -}}

@@ -53,7 +53,7 @@ spec:
         - {port: 53, protocol: UDP}
         - {port: 53, protocol: TCP}
     {{- if or (include "waystation.postgres" $ | fromYaml).existingSecret (include "waystation.databases" $ | fromJson) }}
-    - ports: [{port: {{ .postgresPort | default 5432 | int }}}]
+    - ports: [{port: {{ int .postgresPort }}}]
       {{- with .postgres }}
       to: {{- toYaml . | nindent 8 }}
       {{- end }}
@@ -92,7 +92,7 @@ spec:
 {{- /* The ports of push services and of the servers of public keys, as a JSON list. */ -}}
 {{- define "waystation.httpsPorts" -}}
 {{- $ports := list -}}
-{{- if (include "waystation.webPush" . | fromYaml).contact }}{{ $ports = append $ports (dict "port" 443) }}{{ end -}}
+{{- if .Values.webPush.contact }}{{ $ports = append $ports (dict "port" 443) }}{{ end -}}
 {{- $auth := include "waystation.auth" . | fromYaml -}}
 {{- $urls := list $auth.url -}}
 {{- if $auth.discovery -}}

@@ -1,4 +1,4 @@
-{{- $account := .Values.serviceAccount | default dict }}
+{{- $account := .Values.serviceAccount }}
 {{- $name := include "waystation.serviceAccount" . }}
 {{- if $account.create }}
 apiVersion: v1
@@ -7,7 +7,7 @@ metadata:
   {{- include "waystation.metadata" (dict "root" . "name" $name "annotations" $account.annotations) | nindent 2 }}
 {{- end }}
 {{- /* With PostgreSQL, the role is for the pods that have not moved in yet. */}}
-{{- if include "waystation.evacuationTimeout" . | int }}
+{{- if int .Values.evacuationTimeoutSeconds }}
 {{- $rule := dict "apiGroups" (list "apps") "resources" (list "statefulsets/scale") "verbs" (list "get") }}
 {{- $_ := set $rule "resourceNames" (list (include "waystation.fullname" .)) }}
 {{- include "waystation.grant" (dict "root" . "suffix" "-scale" "account" $name "rule" $rule) }}

@@ -8,9 +8,7 @@ was replaced. Helm replaces a hook as a whole, so one is rendered only if a key 
 {{- $missing := dict }}
 {{- range .keys }}{{ if not (dig "data" . "" $live) }}{{ $_ := set $missing . (randAlphaNum 48 | b64enc) }}{{ end }}{{ end }}
 {{- if $missing }}
-{{- /* With the name of its release, the chart of an earlier version can take the Secret over. */}}
-{{- $annotations := dict "meta.helm.sh/release-name" $.Release.Name "meta.helm.sh/release-namespace" $.Release.Namespace }}
-{{- $_ := merge $annotations (dict "helm.sh/hook" "pre-install,pre-upgrade" "helm.sh/resource-policy" "keep") }}
+{{- $annotations := dict "helm.sh/hook" "pre-install,pre-upgrade" "helm.sh/resource-policy" "keep" }}
 {{- $_ := merge $annotations (dig "metadata" "annotations" dict $live) }}
 ---
 apiVersion: v1
