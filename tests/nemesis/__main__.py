@@ -78,7 +78,7 @@ def plan_of(options):
         # Expired notices count as blobs until they are swept, and the run waits for empty stores.
         settings.setdefault("RELAY_CLEANUP_INTERVAL", "10")
     binary = provided("tools/binary.sh")
-    old_binary = provided("with-release.sh", "--print").resolve() if options.setup.endswith("mixed") else None
+    old_binary = provided("with-release.sh", "--print").resolve() if "mixed" in options.setup else None
     lines = {"mbit": options.mbit, "regions": options.regions, "loss": options.loss}
     stores = {"users": options.users, "small_stores": options.small_stores}
     return Plan(binary, options.setup, nodes, options.skew, old_binary, settings, **stores, **lines)

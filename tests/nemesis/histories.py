@@ -17,7 +17,7 @@ TAKEN = "routing token taken by a second key"
 class Example:
     def __init__(self, setup: str) -> None:
         self.events: list[Event] = []
-        self.setup: Event = {"t": 0, "is": "setup", "setup": setup, "skew": 0, "old_node": None}
+        self.setup: Event = {"t": 0, "is": "setup", "setup": setup, "skew": 0}
 
     def note(self, time: float, kind: str, /, **members: object) -> None:
         self.events.append({"t": time, "is": kind, **members})

@@ -85,7 +85,6 @@ def test_a_purged_blob_comes_back_only_in_a_fault_and_from_a_disk(history):
     history.expect("purged blob came back/fault", setup="postgres")
     history.deliver(60, "n2")
     history.expect("purged blob came back/calm")
-    history.expect(setup="mixed", old_node="n1")
 
 
 def test_a_node_never_delivers_what_it_has_purged(history):
@@ -93,7 +92,6 @@ def test_a_node_never_delivers_what_it_has_purged(history):
     history.purge(21, "n2")
     history.deliver(25, "n2")
     history.expect("node delivered a blob that it had purged/fault")
-    history.expect("node delivered a blob that it had purged/fault", setup="mixed", old_node="n1")
 
 
 def test_a_purge_takes_only_earlier_blobs(history):
@@ -105,12 +103,9 @@ def test_a_purge_takes_only_earlier_blobs(history):
     history.expect("purge deleted a later blob", skew=-20)
 
 
-def test_a_stranger_may_read_at_the_old_node_only(history):
+def test_no_fault_lets_a_stranger_read(history):
     history.intrude(25, "n1", holder="n2")
     history.expect("stranger read a bound mailbox/fault")
-    history.expect(setup="mixed", old_node="n1")
-    history.deliver(26, "n2", box="keep1", role="stranger")
-    history.expect("stranger read a bound mailbox/fault", setup="mixed", old_node="n1")
 
 
 def test_no_second_key_takes_an_established_name(history):
@@ -164,4 +159,3 @@ def test_a_wipe_explains_no_other_problem(history):
 def test_losses_are_read_even_if_they_are_not_among_the_problems():
     new, old = ({"kind": "data_lost", "subject": node} for node in ("n1", "n2"))
     assert listed_in({"problems": {"problems": [new], "losses": [new, old]}}) == [new, old]
-    assert listed_in({"problems": {"problems": []}}) == []

@@ -22,7 +22,7 @@ class Disasters(Federation):
     def disaster(self, name: str, region: str = "us", is_tried: bool = True) -> None:
         self.fault(name, 100, 112)
         self.note(109.9, "region-replaced", region=region)
-        self.note(110, "started", node=region, is_old=False)
+        self.note(110, "started", node=region)
         if is_tried:
             self.delete(1, "eu", box="erase0")
             self.note(111, "open", box="erase0", node=region, opened=110)
@@ -78,13 +78,12 @@ def test_no_other_region_delivers_its_restored_blobs(history):
     history.expect(PURGED)
 
 
-def test_a_restarted_node_learns_of_purges_unless_it_runs_the_old_release(history):
+def test_a_restarted_node_learns_of_purges(history):
     history.fault("kill", 100, 112)
     history.delete(105, "eu")
     history.deliver(111)
-    history.note(109, "started", node="us", is_old=True)
     history.expect()
-    history.note(110, "started", node="us", is_old=False)
+    history.note(110, "started", node="us")
     history.expect(PURGED)
 
 

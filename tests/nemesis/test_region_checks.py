@@ -137,92 +137,32 @@ def test_the_summary_counts_only_attempts_in_other_regions_during_faults(history
 
 
 @pytest.fixture
-def mixed(history):
-    """The region us is upgraded at second 100 and rolled back at 200. Further cuts begin at 150 and at 250."""
-    history.setup["old_cluster"] = "us"
-    for name, began in (("roll_up", 100), ("regions", 150), ("roll_back", 200), ("regions", 250)):
-        history.fault(name, began, began + 10)
+def skewed(history):
+    """A name is bound in the cut, where a wrong clock may leave it with a second key."""
+    history.setup["skew"] = -20
+    history.bind(21, "eu")
     return history
 
 
-def test_a_conflict_stays_in_the_old_region_and_spreads_to_no_other(mixed):
-    mixed.bind(1, "eu")
-    mixed.squat(25, "us")
-    mixed.squat(140, "us")
-    mixed.refuse_owner(140, "us")
-    mixed.expect()
-    mixed.squat(26, "ap")
-    mixed.refuse_owner(140, "eu")
-    mixed.expect(f"{TAKEN}/fault", f"{OWNER_REFUSED}/calm")
+def test_only_the_blobs_of_a_second_keys_token_may_stay_with_it(skewed):
+    skewed.read_to_end(NAME)
+    skewed.store(22, "us")
+    skewed.expect("stored blob lost")
+    skewed.squat(25, "us")
+    skewed.expect()
 
 
-def test_the_old_region_gives_no_name_away_without_a_fault(mixed):
-    mixed.bind(1, "eu")
-    mixed.squat(60, "us")
-    mixed.expect(f"{TAKEN}/calm")
+def test_only_a_second_key_excuses_an_ignored_acknowledgment(skewed):
+    skewed.store(22, "us")
+    skewed.note(60, "acked", blobs=["b22"], node="eu")
+    skewed.note(62, "deliver", blob="b22", box=NAME, node="eu", role="owner", session=1, opened=61)
+    skewed.expect("acknowledged blob came back/calm")
+    skewed.squat(25, "us")
+    skewed.expect()
 
 
-def test_names_are_safe_between_the_upgrade_and_the_rollback(mixed):
-    mixed.bind(1, "eu")
-    mixed.squat(255, "us")
-    mixed.expect()
-    mixed.squat(155, "us")
-    mixed.expect(f"{TAKEN}/fault")
-
-
-def test_the_old_region_keeps_its_own_names(mixed):
-    mixed.bind(1, "us")
-    mixed.squat(25, "eu")
-    mixed.refuse_owner(140, "ap")
-    mixed.expect()
-    mixed.squat(255, "us")
-    mixed.expect(f"{TAKEN}/fault")
-
-
-def test_other_regions_keep_their_copies_after_the_rollback(mixed):
-    mixed.bind(1, "us")
-    mixed.squat(255, "eu")
-    mixed.expect(f"{TAKEN}/fault")
-
-
-def test_a_stranger_reads_in_the_old_region_only_until_that_can_ask(mixed):
-    mixed.bind(1, "eu")
-    mixed.leak(25, "us", holder="us", has_key=False)
-    mixed.expect()
-    mixed.leak(60, "us", holder="us", has_key=False)
-    mixed.expect("stranger read a bound mailbox/calm")
-
-
-def test_the_region_with_the_key_gives_a_stranger_nothing(mixed):
-    mixed.bind(1, "eu")
-    mixed.leak(25, "us", holder="eu", has_key=False)
-    mixed.expect("stranger read a bound mailbox/fault")
-
-
-def test_only_the_blobs_in_the_region_of_a_second_key_may_stay_there(mixed):
-    mixed.read_to_end(NAME)
-    mixed.bind(1, "eu")
-    mixed.store(2, "us")
-    mixed.expect("stored blob lost")
-    mixed.squat(25, "us")
-    mixed.expect()
-    mixed.store(3, "ap")
-    mixed.expect("stored blob lost")
-
-
-def test_only_the_region_of_a_second_key_may_ignore_an_acknowledgment(mixed):
-    mixed.bind(1, "eu")
-    mixed.squat(25, "us")
-    for time, holder, titles in ((2, "us", []), (3, "ap", ["acknowledged blob came back/calm"])):
-        mixed.store(time, holder)
-        mixed.note(60, "acked", blobs=[f"b{time}"], node="eu")
-        mixed.note(62, "deliver", blob=f"b{time}", box=NAME, node="eu", role="owner", session=1, opened=61)
-        mixed.expect(*titles)
-
-
-def test_an_unread_blob_fails_the_run_unless_it_may_stay_with_a_second_key(mixed):
-    mixed.bind(1, "eu")
-    mixed.store(2, "us")
-    mixed.expect(UNREAD)
-    mixed.squat(25, "us")
-    mixed.expect()
+def test_an_unread_blob_fails_the_run_unless_it_may_stay_with_a_second_key(skewed):
+    skewed.store(22, "us")
+    skewed.expect(UNREAD)
+    skewed.squat(25, "us")
+    skewed.expect()

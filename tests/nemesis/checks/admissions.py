@@ -21,27 +21,12 @@ BETWEEN_STORES = {
 # A finding has one of these titles only under the conditions in `ownership.py`.
 BETWEEN_CLUSTERS = {
     ownership.YOUNG: "a region takes a name for free until the binding has reached it",
-    ownership.NOT_COPIED: "with the old release, an unreachable region counts as one without the key",
-    ownership.OLD_CONFLICT: "conflicts from before two regions compared their bindings stay as they are",
     ownership.WRONG_CLOCK: "a wrong clock decides which of two bindings is older",
     ownership.WIPED: "the only store that had the binding was wiped or restored",
     "blob stayed with the second key": "where a name has two keys, neither may read or delete the other's mail",
 }
 WITH_WRONG_CLOCK = {
     "young vault name stays with the second key": "a wrong clock decides which of two bindings in a split is older",
-}
-# The faults of the old release, which a node of that release keeps.
-AT_THE_OLD_NODE = {
-    "stranger read a bound mailbox",
-    "vault name taken by a second key",
-    "young vault name taken by a second key",
-    "second key still registered after healing",
-    "vault refused its own name",
-    "request answered by a second key",
-    "purged blob came back",
-    "purged blob came back as a repeat",
-    "node delivered a blob that it had purged",
-    "purge deleted a later blob",
 }
 
 
@@ -51,8 +36,4 @@ def admission(run, finding):
     reasons |= BETWEEN_STORES if run.setup != "postgres" else {}
     reasons |= BETWEEN_CLUSTERS if run.is_federation else {}
     reasons |= WITH_WRONG_CLOCK if run.skew and run.setup != "postgres" else {}
-    if finding.title in reasons:
-        return reasons[finding.title]
-    if finding.kind in AT_THE_OLD_NODE and run.old_node in finding.served_by:
-        return "the node of the old release served it"
-    return None
+    return reasons.get(finding.title)

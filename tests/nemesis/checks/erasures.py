@@ -21,8 +21,7 @@ RESTARTS = {"kill", "drain", *DISASTERS}
 
 
 def check(run: Run) -> Iterator[Finding]:
-    # Releases before 0.3.0 deliver purged blobs.
-    if run.is_federation and not run.old_cluster:
+    if run.is_federation:
         erasures = Erasures(run)
         for delivery in run.of["deliver"]:
             yield from erasures.check_delivery(delivery)
@@ -92,17 +91,13 @@ class Erasures:
     def _has_asked_at_start(self, node: str, purge: Purge, now: float) -> bool:
         """Whether the node started after the purge, with nothing between it and the region that had answered."""
         run, origin = self._run, self._run.cluster_of[purge.node]
-        start, other = self._last_start(node, now), self._last_start(purge.node, now)
-        if start["t"] < purge.answered or start["is_old"] or other["is_old"] or origin == run.cluster_of[node]:
+        started = max((start["t"] for start in self._starts[node] if start["t"] < now), default=-math.inf)
+        if started < purge.answered or origin == run.cluster_of[node]:
             return False
-        faults = run.faults_between(start["t"], start["t"], 0)
-        if not faults or faults[0].name not in RESTARTS or len(run.faults_between(start["t"], faults[0].over, 0)) > 1:
+        faults = run.faults_between(started, started, 0)
+        if not faults or faults[0].name not in RESTARTS or len(run.faults_between(started, faults[0].over, 0)) > 1:
             return False
-        return not faults[0].region or origin in self._regions_in_reach(node, start["t"], now)
-
-    def _last_start(self, node: str, now: float) -> Event:
-        earlier = [start for start in self._starts[node] if start["t"] < now]
-        return earlier[-1] if earlier else {"t": -math.inf, "is_old": False}
+        return not faults[0].region or origin in self._regions_in_reach(node, started, now)
 
     def _regions_in_reach(self, node: str, started: float, now: float) -> set[str]:
         """The other regions from which no fault kept a node while it waited for them at its start."""

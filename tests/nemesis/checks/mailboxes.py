@@ -76,11 +76,11 @@ class Blobs:
             yield from self._check_order(delivery)
             self._first_delivery.setdefault(blob, delivery)
 
-    def _finding(self, kind, delivery, detail, also_served_by=()):
+    def _finding(self, kind, delivery, detail):
         sends = self._sends[delivery["blob"]]
         text = f"{delivery['blob']} of {delivery['box']} at {delivery['node']}"
         text += f", sent to {'+'.join(send['node'] for send in sends)} at {sends[0]['t']:.2f}, {detail}"
-        return self._run.finding(kind, delivery["t"], delivery["t"], text, [delivery["node"], *also_served_by])
+        return self._run.finding(kind, delivery["t"], delivery["t"], text)
 
     def _check_acknowledged(self, delivery):
         ack = self._acked.get(delivery["blob"])
@@ -106,11 +106,9 @@ class Blobs:
             for one in purges
             if one.node in run.sharers(delivery["node"]) and not run.forgot(one.node, one.answered, delivery["t"])
         ]
-        # The old node is to blame for its purges only if no other node has answered one.
         purgers = {purge.node for purge in purges}
-        blamed = purgers if len(purgers) == 1 else ()
         if len(self._sends[delivery["blob"]]) > 1:
-            yield self._finding("purged blob came back as a repeat", delivery, purges[-1], blamed)
+            yield self._finding("purged blob came back as a repeat", delivery, purges[-1])
         elif here:
             yield self._finding("node delivered a blob that it had purged", delivery, here[-1])
         elif run.has_two_databases and purgers & run.sharers(stored["node"]):
@@ -118,7 +116,7 @@ class Blobs:
         elif all(self._is_lost_with_its_disk(purge, delivery) for purge in purges):
             yield Finding("purge lost with its disk", f"{delivery['blob']} of {delivery['box']}, {purges[-1]}")
         else:
-            yield self._finding("purged blob came back", delivery, purges[-1], blamed)
+            yield self._finding("purged blob came back", delivery, purges[-1])
 
     def _is_lost_with_its_disk(self, purge, delivery):
         """Whether a fault kept the purge from spreading, and its node lost it before that fault had settled."""
@@ -169,8 +167,7 @@ class Blobs:
         if any(run.lost_in_disaster(stored["node"], write["t"]) for write in (stored, *moves)):
             return
         if stored["box"].startswith("once") and purges:
-            served_by = (stored["node"], purges[-1].node)
-            yield Finding("purge deleted a later blob", f"{text}, {purges[-1]}", served_by=served_by)
+            yield Finding("purge deleted a later blob", f"{text}, {purges[-1]}")
         elif self._is_for_second_key(stored["box"], stored["node"]):
             yield Finding("blob stayed with the second key", text)
         else:

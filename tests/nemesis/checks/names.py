@@ -16,7 +16,7 @@ def check(run):
     for session in run.of["vault-session"]:
         if session["role"] == "stranger" and session["is_last"]:
             text = f"{_where(session)} since {session['opened']:.1f}"
-            finding = Finding("second key still registered after healing", text, served_by=(session["node"],))
+            finding = Finding("second key still registered after healing", text)
             yield names.explain(session, finding)
 
 
@@ -61,7 +61,7 @@ class Names:
         return Finding("young vault name stays with the second key", f"{finding.kind}: {finding.text}")
 
     def _finding(self, kind, event):
-        return self.explain(event, self._run.finding(kind, event["opened"], event["t"], _where(event), [event["node"]]))
+        return self.explain(event, self._run.finding(kind, event["opened"], event["t"], _where(event)))
 
     def check_squat(self, squat):
         if squat["said"] == ACCEPTED:

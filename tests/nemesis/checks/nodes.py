@@ -9,8 +9,8 @@ HALF_FAILURES = ("tcp", "pair", "database_silent", "database_crash")
 
 
 def listed_in(status):
-    """Returns the problems and losses in the output of `status --json`. Releases before 0.2.1 have no `losses`."""
-    problems, losses = status["problems"]["problems"], status["problems"].get("losses", [])
+    """Returns the problems and losses in the output of `status --json`."""
+    problems, losses = status["problems"]["problems"], status["problems"]["losses"]
     known = {(problem["kind"], problem["subject"]) for problem in problems}
     return problems + [loss for loss in losses if (loss["kind"], loss["subject"]) not in known]
 
@@ -30,7 +30,7 @@ def check(run):
 
 def _check_probe(run, probe):
     waited = probe["t"] - probe["opened"]
-    if (probe["is_served"] and waited <= SERVICE_SECONDS) or probe["node"] == run.old_node:
+    if probe["is_served"] and waited <= SERVICE_SECONDS:
         return
     if meets_one_half_failure(run, probe["opened"], min(probe["t"], probe["opened"] + SERVICE_SECONDS)):
         result = "served" if probe["is_served"] else "not served"
@@ -51,4 +51,4 @@ def _is_about_a_wipe(run, event):
 
 
 def _may_keep_conflicts(run: Run) -> bool:
-    return bool(run.old_cluster or run.skew) or any(run.was_wiped(node, 0) for node in run.cluster_of)
+    return bool(run.skew) or any(run.was_wiped(node, 0) for node in run.cluster_of)

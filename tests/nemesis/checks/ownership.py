@@ -15,8 +15,6 @@ Event = dict[str, Any]
 
 # These are the excuses. `admissions.py` gives the reason for each.
 YOUNG = "young name had two users"
-NOT_COPIED = "name was not copied to or from the old release"
-OLD_CONFLICT = "name keeps two keys from the time of the old release"
 WRONG_CLOCK = "young name stays with the second key"
 WIPED = "young name lost with its disk"
 
@@ -28,7 +26,6 @@ class Ownership:
         self._homes: dict[str, dict[str, Event]] = defaultdict(dict)
         for event in run.of["bound"]:
             self._homes[event["name"]].setdefault(self._region(event), event)
-        self._old_periods = self._periods_of_old_release()
         # An attempt that had no answer may have bound the name too.
         self._attempts: dict[str, list[Event]] = defaultdict(list)
         self._lost: dict[tuple[str, str], tuple[float, str]] = {}
@@ -53,43 +50,23 @@ class Ownership:
 
     def _passing_excuse(self, name: str, region: str, since: float, till: float) -> str | None:
         run, homes = self._run, self._homes[name]
-        has_fault = bool(run.faults_between(since, till))
         if region in homes:
             # The nodes of a healthy cluster ask each other, and those of a database share their bindings.
             is_young = since < self._spread_by(homes[region]["t"])
+            has_fault = bool(run.faults_between(since, till))
             return YOUNG if is_young and has_fault and region != run.database_cluster else None
-        if since < self._established_by(self._first_binding(name)):
-            return YOUNG
-        return NOT_COPIED if has_fault and self._lacks_copy(name, region, since, till) else None
-
-    def _lacks_copy(self, name: str, region: str, since: float, till: float) -> bool:
-        """Other regions keep the copies that they got from a region before it was rolled back."""
-        if region == self._run.old_cluster:
-            return self._meets_old_release(since, till)
-        if set(self._homes[name]) != {self._run.old_cluster}:
-            return False
-        copied = self._spread_by(self._first_binding(name)["t"])
-        for began, over in self._old_periods:
-            if began <= copied:
-                copied = max(copied, over)
-        return since < copied
+        return YOUNG if since < self._established_by(self._first_binding(name)) else None
 
     def _note_lasting_effect(self, squat: Event) -> None:
         run, name, since = self._run, squat["name"], squat["opened"]
         excuse = self._passing_excuse(name, self._region(squat), since, squat["t"])
-        regions = set(run.cluster_of.values())
         if self._was_wiped_while_young(name, squat["t"]) or self._met_disaster_while_young(name):
             cause = WIPED
         elif excuse == YOUNG and run.skew:
             cause = WRONG_CLOCK
-        elif excuse and self._meets_old_release(since, self._spread_by(squat["t"])):
-            # The regions of the current release still agree with each other, and the owner keeps its own region.
-            cause = OLD_CONFLICT
-            is_from_old = set(self._homes[name]) == {run.old_cluster}
-            regions = (regions if is_from_old else {run.old_cluster}) - set(self._homes[name])
         else:
             return
-        for region in regions:
+        for region in set(run.cluster_of.values()):
             self._lost.setdefault((name, region), (since, cause))
 
     def _was_wiped_while_young(self, name: str, till: float) -> bool:
@@ -116,21 +93,6 @@ class Ownership:
             if fault.began <= since + SPREAD_SECONDS:
                 since = max(since, fault.over + self._run.settle)
         return since + SPREAD_SECONDS
-
-    def _periods_of_old_release(self) -> list[tuple[float, float]]:
-        """Each lasts from the start or from a rollback until the upgraded region has compared its bindings."""
-        if not self._run.old_cluster:
-            return []
-        periods = [(0.0, math.inf)]
-        for fault in self._run.faults:
-            if fault.name == "roll_up":
-                periods[-1] = (periods[-1][0], self._spread_by(fault.over))
-            elif fault.name == "roll_back":
-                periods.append((fault.began, math.inf))
-        return periods
-
-    def _meets_old_release(self, since: float, till: float) -> bool:
-        return any(began <= till and since < over for began, over in self._old_periods)
 
     def _first_binding(self, name: str) -> Event:
         return next(iter(self._homes[name].values()))

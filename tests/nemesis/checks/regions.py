@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from tests.nemesis.checks.ownership import NOT_COPIED, Event, Ownership
+from tests.nemesis.checks.ownership import Event, Ownership
 from tests.nemesis.checks.run import Finding, Run
 from tests.nemesis.clients.dcp import ACCEPTED, REFUSED
 from tests.nemesis.history import group_by
@@ -65,9 +65,6 @@ class Names:
         event = delivery | {"name": delivery["box"], "opened": delivery["t"]}
         excuse, has_key = self._excuse(event), delivery.get("has_key")
         holders = [self._run.cluster_of[send["node"]] for send in self._sends[delivery["blob"]]]
-        # A region that hands over a blob can be asked for the key, which the old release does for such a client.
-        if excuse == NOT_COPIED and not has_key and all(self._ownership.is_home(event["name"], at) for at in holders):
-            excuse = None
         detail = f": {delivery['blob']} from {'+'.join(holders)}, connected since {delivery['opened']:.1f}"
         return self._finding(f"{'second key' if has_key else 'stranger'} read a bound mailbox", event, excuse, detail)
 

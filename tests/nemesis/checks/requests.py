@@ -37,7 +37,7 @@ def _check_response(run, request, outcome):
         yield Finding("response to another request", _where(request))
     elif role == "stranger":
         text = f"{_where(request)}, answered at {node}"
-        yield run.finding("request answered by a second key", request["t"], outcome["t"], text, [node])
+        yield run.finding("request answered by a second key", request["t"], outcome["t"], text)
 
 
 def _check_error(run, request, outcome, sessions):

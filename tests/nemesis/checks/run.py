@@ -34,13 +34,12 @@ class Finding:
     """Something that contradicts a promise, unless `admissions.py` has a reason for it.
 
     `phase` is "calm" if no fault was in effect or just over, "planned" if nodes only joined or left, and otherwise
-    "fault". It is None where that makes no difference. `served_by` has the nodes whose answers the finding is about.
+    "fault". It is None where that makes no difference.
     """
 
     kind: str
     text: str
     phase: str | None = None
-    served_by: tuple = ()
 
     @property
     def title(self):
@@ -53,8 +52,7 @@ class Run:
     def __init__(self, events):
         self.of = group_by("is", sorted(events, key=lambda event: event["t"]))
         setup = self.of["setup"][0]
-        self.setup, self.skew, self.old_node = setup["setup"], setup["skew"], setup["old_node"]
-        self.old_cluster, self.database_cluster = setup.get("old_cluster"), setup.get("database_cluster")
+        self.setup, self.skew, self.database_cluster = setup["setup"], setup["skew"], setup.get("database_cluster")
         self.is_federation = self.setup == "federation"
         self.has_two_databases = self.setup == "two-postgres"
         self.uses_library = bool(self.of["library"])
@@ -109,10 +107,10 @@ class Run:
         """Whether a wipe or a disaster before `till` took what the node had written at that time."""
         return self.was_wiped(node, written, till) or self.lost_in_disaster(node, written, till)
 
-    def finding(self, kind, since, till, text, served_by=()):
+    def finding(self, kind, since, till, text):
         """A finding about this time, which says what the faults were doing."""
         faults = self.faults_between(since, till)
         active = "+".join(fault.name for fault in faults if since <= fault.over)
         context = active or (f"{since - faults[-1].over:.1f} s after {faults[-1].name}" if faults else "calm")
         phase = "calm" if not faults else "planned" if {fault.name for fault in faults} <= PLANNED else "fault"
-        return Finding(kind, f"t={till:.1f} [{context}] {text}", phase, tuple(served_by))
+        return Finding(kind, f"t={till:.1f} [{context}] {text}", phase)

@@ -23,8 +23,6 @@ class ErasureLoad:
         self._users = mailboxes.to_be_erased
         self._waiting: deque[Mailbox] = deque()
         self._deleted: list[Mailbox] = []
-        # Releases before 0.3.0 have no command to erase a user.
-        self._can_erase = not testbed.plan.is_release_before(0, 3)
 
     def prepare(self, rng: Random) -> None:
         self._workers.each(self._add_user, [(self._testbed.pick(rng), number) for number in range(FIRST_USERS)])
@@ -61,7 +59,7 @@ class ErasureLoad:
 
     def _delete(self, node: Node, box: Mailbox, by_operator: bool) -> None:
         with suppress(OSError):
-            if self._erase(node, box) if by_operator and self._can_erase else self._purge(node, box):
+            if self._erase(node, box) if by_operator else self._purge(node, box):
                 self._deleted.append(box)
 
     def _purge(self, node: Node, box: Mailbox) -> bool:

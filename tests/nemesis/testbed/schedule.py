@@ -11,7 +11,6 @@ from contextlib import contextmanager
 from tests.nemesis.history import History
 from tests.nemesis.testbed import disasters, network_faults, node_faults, outages
 from tests.nemesis.testbed.setups import DATABASE_CLUSTERS, FEDERATIONS, TWO_DATABASES, Testbed
-from tests.nemesis.timing import SPREAD_SECONDS
 
 NETWORK = ["halves", "isolate", "bridge", "pair", "oneway", "udp", "tcp", "loss", "flap"]
 DATABASE = ["database_some", "database_all", "database_split"]
@@ -36,12 +35,12 @@ def fault_names(words, setup):
     own = (database if setup in DATABASE_CLUSTERS else []) + (REGIONS if setup in FEDERATIONS else [])
     # The set-up's own cuts are listed twice, so that a short run has some.
     everything = NETWORK + own * 2 + PROCESS + MEMBERS + ["wipe"] + (DISASTERS if setup in FEDERATIONS else [])
-    # Only a node with its own store has a volume to miss, and old releases take a missing blob for a deleted one.
-    everything += ["volume"] if setup in ("cluster", "federation", "federation-postgres") else []
+    # Only a node with its own store has a volume to miss, and with PostgreSQL sabotage finds no blob to delete.
+    has_disks = DATABASE_CLUSTERS.get(setup) != "main"
+    everything += ["volume"] if has_disks else []
     groups = {"network": NETWORK, "database": database, "between": REGIONS, "process": PROCESS, "members": MEMBERS}
     groups |= {"disasters": DISASTERS, "all": everything}
-    # With PostgreSQL, a data directory holds no blob that sabotage could delete.
-    known = {*everything, "grow", "none", *([] if setup in ("postgres", TWO_DATABASES) else ["sabotage"])}
+    known = {*everything, "grow", "none", *(["sabotage"] if has_disks else [])}
     names = [name for word in words for name in groups.get(word, [word])]
     if unknown := sorted(set(names) - known):
         raise ValueError(f"the set-up {setup} has no fault {', '.join(unknown)}")
@@ -64,9 +63,6 @@ def inflict(testbed, names, seed, seconds, overlap=False, every_fault=False):
         _run_lanes(testbed, turns, numbers, share, set())
         with _recorded(testbed.history, name, next(numbers)), getattr(node_faults, name)(testbed) as description:
             testbed.history.say(f"{name} {description}")
-        if name == "roll_up":
-            # Only after this pause can the checks demand that names are safe in the upgraded region.
-            time.sleep(testbed.settle + SPREAD_SECONDS + 1)
     _run_lanes(testbed, turns, numbers, share, set(names) if every_fault else set())
 
 

@@ -2,7 +2,6 @@
 
 import secrets
 import shutil
-import subprocess
 import tempfile
 from collections.abc import Callable
 from contextlib import ExitStack, contextmanager
@@ -21,9 +20,11 @@ from tests.nemesis.timing import settle_seconds
 
 FEDERATIONS = ("federation", "federation-postgres", "federation-mixed")
 TWO_DATABASES = "two-postgres"
-SETUPS = ("cluster", "postgres", TWO_DATABASES, "mixed", *FEDERATIONS)
+# In these set-ups, the first node runs the last release. Each is otherwise like the set-up that it names.
+MIXED = {"mixed": "cluster", "mixed-postgres": "postgres"}
+SETUPS = ("cluster", "postgres", TWO_DATABASES, *MIXED, *FEDERATIONS)
 # These set-ups have a cluster that uses PostgreSQL, or one that starts with the old release.
-DATABASE_CLUSTERS = {"postgres": "main", TWO_DATABASES: "main", "federation-postgres": "us"}
+DATABASE_CLUSTERS = {"postgres": "main", "mixed-postgres": "main", TWO_DATABASES: "main", "federation-postgres": "us"}
 OLD_CLUSTERS = {"federation-mixed": "us"}
 FEDERATION_PORT = 7402
 # Some faults need a node between two others.
@@ -55,11 +56,6 @@ class Plan:
     loss: float = 0
     users: int = 0
     small_stores: bool = False
-
-    def is_release_before(self, *version: int) -> bool:
-        """Whether there is an old binary, and it is from before this version."""
-        printed = subprocess.check_output([self.old_binary, "--version"], text=True) if self.old_binary else ""
-        return bool(printed) and tuple(map(int, printed.split()[1].split(".")[:2])) < version
 
 
 class Testbed:
@@ -150,9 +146,7 @@ class Testbed:
         node.wipe()
 
     def start(self, node):
-        # Releases before 0.4.0 do not catch up with other regions when they start.
-        is_old = node.binary == self.plan.old_binary and self.plan.is_release_before(0, 4)
-        self.history.note("started", node=node.name, is_old=is_old)
+        self.history.note("started", node=node.name)
         node.launch(seeds=self.members(node.cluster))
         self.on_start(node)
 
@@ -164,7 +158,7 @@ class Testbed:
         return str({node: self._view(node) for node in self.nodes})
 
     def _family(self) -> str:
-        return "federation" if self.is_federation else self.plan.setup
+        return "federation" if self.is_federation else str(MIXED.get(self.plan.setup, self.plan.setup))
 
     def _view(self, node):
         metrics = node.series()
@@ -214,7 +208,7 @@ class Testbed:
         for cluster, size in sizes.items():
             for _ in range(size):
                 self.add_node(cluster)
-        if self.plan.setup == "mixed":
+        if self.plan.setup in MIXED:
             self.old_node = self.nodes[0]
             self.old_node.binary = self.plan.old_binary
         if self.plan.skew:
@@ -242,11 +236,7 @@ class Testbed:
         self._add_first_nodes()
         if self.plan.users:
             self._write_history()
-        special = {"old_node": None, "database_cluster": self.database_cluster}
-        # The checks excuse the known faults of releases before 0.3.0.
-        if self.plan.is_release_before(0, 3):
-            special |= {"old_node": self.old_node and self.old_node.name, "old_cluster": self.old_cluster}
-        self.history.note("setup", setup=self._family(), skew=self.plan.skew, **special)
+        self.history.note("setup", setup=self._family(), skew=self.plan.skew, database_cluster=self.database_cluster)
         for node in self.nodes:
             self.start(node)
         if not self.becomes_whole(60):
