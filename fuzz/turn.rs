@@ -1,4 +1,4 @@
-//! The TURN server: messages of clients with an allocation, and of other nodes.
+//! The TURN server: messages of clients with an allocation, and what other nodes publish.
 
 use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -6,7 +6,6 @@ use std::num::{NonZeroU32, NonZeroUsize};
 use std::sync::{Arc, LazyLock};
 
 use bolero::check;
-use prost::Message as _;
 use stun_types::attribute::{
     AttributeStaticType, AttributeType, AttributeWrite, Fingerprint, MessageIntegrity, MessageIntegritySha256, Nonce,
     RawAttribute, Realm, Username,
@@ -17,14 +16,13 @@ use stun_types::message::{
 };
 use turn_types::attribute::{ChannelNumber, RequestedTransport, XorPeerAddress};
 use turn_types::message::{ALLOCATE, CHANNEL_BIND, CREATE_PERMISSION, REFRESH};
-use waystation::cluster::proto::{TurnClient, TurnClients};
 use waystation::config::{Config, Secret, TurnServerConfig};
-use waystation::domain::ids::{Generation, NodeRun};
+use waystation::domain::ids::NodeRun;
 use waystation::observe::metrics::Metrics;
 use waystation::security::proxies::TrustedProxies;
 use waystation::security::proxy_protocol::Policy;
 use waystation::security::turn_password::turn_password;
-use waystation::turn::{Client, Family, Io, Now, PeerFilter, RemoteClients, Server, ServerInfo, TurnSettings};
+use waystation::turn::{Client, Family, Io, Now, PeerFilter, Server, ServerInfo, TurnSettings};
 
 use super::NOW;
 
@@ -90,22 +88,6 @@ fn signed_request() {
         assert_eq!(server.has_allocation(CLIENT), !sockets.open.is_empty());
         server.end(CLIENT, &mut sockets);
         assert!(sockets.open.is_empty());
-    });
-}
-
-/// A node can withdraw all clients that it has announced, and none that another one has.
-#[test]
-fn remote_clients() {
-    let [one, other] = ["a", "b"].map(|node| NodeRun { node: node.parse().unwrap(), generation: Generation(1) });
-    let known = TurnClient { number: 1, address: vec![192, 0, 2, 9, 0, 7].into(), udp: true, user: 7 };
-    let message = TurnClients { added: vec![known], ..TurnClients::default() };
-    check!().with_iterations(super::ITERATIONS).for_each(|input: &[u8]| {
-        let Ok(decoded) = TurnClients::decode(input) else { return };
-        let clients = RemoteClients::default();
-        assert!(clients.apply(&one, &message) && clients.apply(&other, &decoded));
-        assert!(clients.count() <= 1 + decoded.added.len());
-        assert!(clients.apply(&other, &TurnClients { anew: true, ..TurnClients::default() }));
-        assert_eq!((clients.count(), clients.node_of(([192, 0, 2, 9], 7).into())), (1, Some(one.clone())));
     });
 }
 

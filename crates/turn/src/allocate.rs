@@ -92,11 +92,10 @@ impl Server {
         let config = self.shared.quota.config.load();
         let limit = credentials.max_allocations(&config);
         // Other nodes are not asked about a user without a limit.
-        let Some(counted) = (limit == usize::MAX).then_some(0).or_else(|| self.counted(user)) else {
+        let Some(at_other_nodes) = (limit == usize::MAX).then_some(0).or_else(|| self.counted(user)) else {
             let is_waiting = self.count(client, user, message.as_bytes(), now);
             return if is_waiting { Ok(None) } else { Err(TurnRefusal::LookUps.into()) };
         };
-        let at_other_nodes = counted.saturating_add(self.shared.remote_clients.allocations_of(user));
         let permit = self.shared.quota.take(user, limit.saturating_sub(at_other_nodes), address)?;
         let (relays, reservation) = self.open_relays(user, &request, expires, now, io)?;
         let owner = Arc::new(client);
@@ -106,9 +105,9 @@ impl Server {
                 self.shared.set_worker(family, relay.port.number, Some(self.worker));
             }
         }
-        let announcement = self.shared.own_clients.add(owner.clone(), self.worker, user, now.monotonic);
+        let registration = self.shared.own_clients.add(owner.clone(), self.worker, user, now.monotonic);
         let transaction = message.transaction_id();
-        let allocation = Allocation::new(transaction, credentials, permit, announcement, relays, reservation, now);
+        let allocation = Allocation::new(transaction, credentials, permit, registration, relays, reservation, now);
         self.shared.metrics.turn.allocations.inc();
         self.shared.metrics.turn.allocated.inc();
         self.shared.add_in_use(self.worker);

@@ -11,7 +11,7 @@ use waystation_domain::clock::Millis;
 use super::auth::{Credentials, user_of};
 use super::client::Ingress;
 use super::family::Family;
-use super::own_clients::Announcement;
+use super::own_clients::Registration;
 use super::ports::Port;
 use super::quota::Permit;
 use super::refusal::TurnRefusal;
@@ -56,8 +56,8 @@ pub struct Allocation {
     pub reservation: Option<u64>,
     /// The time at which the client last sent data.
     pub last_data: Millis,
-    /// Other nodes know the client until this is dropped.
-    _announcement: Announcement,
+    /// Other nodes find the client until this is dropped.
+    _registration: Registration,
     pub requests: SeenRequests,
     /// Where the client's datagrams come in, unless all come in at this node.
     remote_ingress: Option<Box<RemoteIngress>>,
@@ -96,7 +96,7 @@ impl Allocation {
         transaction: TransactionId,
         Credentials { username, password, nonce, .. }: Credentials,
         permit: Permit,
-        announcement: Announcement,
+        registration: Registration,
         relays: [Option<Relay>; 2],
         reservation: Option<u64>,
         now: Now,
@@ -110,7 +110,7 @@ impl Allocation {
             relays,
             reservation,
             last_data: now.monotonic,
-            _announcement: announcement,
+            _registration: registration,
             requests: SeenRequests::new(nonce, transaction, now.wall),
             remote_ingress: None,
             permissions,

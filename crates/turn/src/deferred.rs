@@ -22,11 +22,11 @@ const MAX_WAITING_BYTES: usize = 8 << 10;
 const REFRESH_AFTER: Duration = Duration::from_secs(2);
 
 impl Server {
-    /// The allocations of a user at nodes with the index; `None` if they have yet to be counted.
+    /// The allocations of a user at other nodes; `None` if they have yet to be counted.
     pub(super) fn counted(&self, user: UserDigest) -> Option<usize> {
         match self.look_ups.answer {
             Some(Answer::Allocations(counted, allocations)) if counted == user => Some(allocations),
-            _ => self.shared.nodes.load().indexed.is_empty().then_some(0),
+            _ => self.shared.nodes.load().turn_nodes.is_empty().then_some(0),
         }
     }
 
@@ -37,9 +37,9 @@ impl Server {
         is_open && self.wait(Purpose::Quota, client, request)
     }
 
-    /// Where a client has an allocation among the nodes with the index. If that has to be asked, the datagram waits.
+    /// Where a client has an allocation among the other nodes. If that has to be asked, the datagram waits.
     pub(super) fn locate(&mut self, client: Client, datagram: &[u8], now: Now) -> Location {
-        if self.shared.nodes.load().indexed.is_empty() {
+        if self.shared.nodes.load().turn_nodes.is_empty() {
             return Location::Nowhere;
         }
         let location = match &self.look_ups.answer {

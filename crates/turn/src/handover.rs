@@ -38,21 +38,16 @@ impl Server {
         now: Now,
         io: &mut impl Io,
     ) -> bool {
-        let is_of_here = *ingress != Ingress::Here
-            || client.transport != Transport::Udp
-            || self.allocations.contains_key(&client)
-            || self.ended.contains_key(&client);
+        let is_of_here =
+            *ingress != Ingress::Here || client.transport != Transport::Udp || self.allocations.contains_key(&client);
         if is_of_here {
             return false;
         }
-        let node = match self.shared.remote_clients.node_of(client.address) {
-            Some(node) => Some(node),
-            None => match self.locate(client, datagram, now) {
-                Location::At(node, _) => Some(node),
-                Location::Nowhere => None,
-                Location::Unknown => return true,
-                Location::Ended => return false,
-            },
+        let node = match self.locate(client, datagram, now) {
+            Location::At(node, _) => Some(node),
+            Location::Nowhere => None,
+            Location::Unknown => return true,
+            Location::Ended => return false,
         };
         let shared = &self.shared;
         let sealed = &mut self.sealed;
@@ -144,7 +139,7 @@ pub fn send_to_client(
     }
 }
 
-/// Sends data to a run of a node. Returns false if it has no link, or does not support this kind of datagram.
+/// Sends data to a run of a node. Returns false if it has no link.
 fn send_to_node(
     shared: &Shared,
     sealed: &mut Vec<u8>,
@@ -154,7 +149,7 @@ fn send_to_node(
     io: &mut impl Io,
 ) -> bool {
     let nodes = shared.nodes.load();
-    let Some(node) = nodes.linked(node).filter(|node| node.supports(kind)) else { return false };
+    let Some(node) = nodes.linked(node) else { return false };
     if node.key.seal(shared.next_number(), kind, addresses, data, sealed) {
         shared.sent_to_nodes.inc();
         io.to_node(node.link, sealed);

@@ -21,7 +21,7 @@
 //! | `control` | lists and ends allocations for operators |
 //! | `nodes`, `server_info` | the other nodes, their TURN servers, and the link to them |
 //! | `look_ups`, `deferred`, `queries` | users and clients at other nodes, found by the cluster's index |
-//! | `own_clients`, `remote_clients`, `announce` | this node's clients; announcements to and from earlier releases |
+//! | `own_clients` | this node's clients, and their listings in the index |
 //! | `worker` | the workers: their allocations and sockets |
 //! | `event_loop`, `readable` | the thread of a worker, which reads its sockets |
 //! | `buffers`, `send_queue` | datagrams that are read and sent by few system calls |
@@ -36,7 +36,6 @@ mod accept;
 mod addresses;
 mod allocate;
 mod allocation;
-mod announce;
 mod auth;
 mod bind;
 mod buffers;
@@ -65,7 +64,6 @@ mod quota;
 mod readable;
 mod refusal;
 mod relay;
-mod remote_clients;
 mod replays;
 mod requests;
 mod responses;
@@ -112,7 +110,6 @@ pub use listen::ServerError;
 use nodes::Windows;
 pub use peer_filter::PeerFilter;
 // For fuzz targets.
-pub use remote_clients::RemoteClients;
 pub use server::Server;
 pub use server_info::ServerInfo;
 pub use settings::{LinkSettings, NodeCertificates, TurnSettings};
@@ -214,7 +211,10 @@ impl TurnServer {
     ) {
         let shared = &self.shared;
         // The handler is set before the metadata is published, because other nodes send frames once they read it.
-        cluster.services.turn.fill(Arc::new(announce::Frames { shared: shared.clone(), links: cluster.links.clone() }));
+        cluster
+            .services
+            .turn
+            .fill(Arc::new(queries::Responder { shared: shared.clone(), links: cluster.links.clone() }));
         shared.own_clients.list_in(cluster.index.clone());
         let (sender, questions) = mpsc::channel(queries::MAX_QUESTIONS);
         shared.questions.get_or_init(|| sender);
@@ -230,13 +230,12 @@ impl TurnServer {
         let updated = shared.clone();
         let mut windows = Windows::default();
         let update = move |view: &View| updated.follow(view, has_link, &mut windows, time::monotonic());
-        let announcing = announce::announce(shared.clone(), cluster.links.clone());
         let shared = shared.clone();
         let workers = self.workers.clone();
         let cluster = cluster.clone();
         supervisor.spawn_until_stopped("TURN cluster", async move {
             let following = nodes::follow(membership, entries, &shared.public_changed, update);
-            tokio::join!(following, announcing, queries::run(questions, &shared, workers, cluster));
+            tokio::join!(following, queries::run(questions, &shared, workers, cluster));
         });
     }
 

@@ -24,7 +24,7 @@ const MAX_PER_SECOND: u32 = 2_000;
 const FORGET_AFTER: Duration = Duration::from_secs(6);
 
 /// Time for which a client may repeat a request (RFC 8489, section 6.2.1), and some seconds more.
-pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(45);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Most ended allocations that a worker remembers.
 const MAX_RELEASED: usize = 65_536;

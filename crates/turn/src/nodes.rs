@@ -9,11 +9,11 @@ use foldhash::fast::RandomState;
 use rand::seq::IteratorRandom;
 use tokio::sync::Notify;
 
-use waystation_cluster::capabilities::Capability;
 use waystation_cluster::membership::Membership;
 use waystation_cluster::view::View;
 use waystation_domain::ids::{Generation, NodeId, NodeRun};
-use waystation_wire::turn_link::{self, KeyId, Kind, LinkKey, Opened, Rejected, ReplayWindow};
+use waystation_domain::previous_release::TURN_LINK_KINDS;
+use waystation_wire::turn_link::{self, KeyId, LinkKey, Opened, Rejected, ReplayWindow};
 
 use super::server_info::ServerInfo;
 use super::settings::{LinkSettings, TurnSettings};
@@ -22,7 +22,7 @@ use waystation_domain::address::canonical;
 /// Metadata key of a node's `LinkInfo`.
 pub const LINK_INFO_KEY: &str = "turn.link";
 
-/// Metadata key of a node's [`ServerInfo`]. Nodes that publish it understand `TurnClients`.
+/// Metadata key of a node's [`ServerInfo`]. Nodes that publish it answer `TurnQuery`.
 pub const SERVER_INFO_KEY: &str = "turn.server";
 
 /// Metadata key of the ports at which other machines may reach a node, with spaces between.
@@ -32,7 +32,7 @@ pub const PORTS_KEY: &str = "turn.closed";
 /// the same run.
 const MAX_WINDOWS: usize = 256;
 
-/// The link of a node, published as `link first-last ip… kinds=N`. Later releases may add words that are not addresses.
+/// The link of a node, published as `link first-last ip…`. Readers skip further words that are not addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct LinkInfo {
     /// The address at which it receives datagrams of other nodes.
@@ -41,8 +41,6 @@ struct LinkInfo {
     ports: RangeInclusive<u16>,
     /// The IP addresses of its relayed addresses.
     ips: Vec<IpAddr>,
-    /// The last [`Kind`] of datagram that it supports.
-    last_kind: u8,
 }
 
 /// A node that can be reached over the link.
@@ -52,7 +50,6 @@ pub struct LinkedNode {
     /// The key for datagrams from this node to it.
     pub key: LinkKey,
     ports: RangeInclusive<u16>,
-    last_kind: u8,
 }
 
 /// A run of another node that may send datagrams over the link.
@@ -77,9 +74,7 @@ pub struct Nodes {
     /// The ports at which any of these nodes listens.
     ports: HashSet<u16, RandomState>,
     /// The nodes with a TURN server.
-    pub turn_nodes: Vec<NodeRun>,
-    /// Those of them that have the index, and are asked. The others exchange announcements with this node.
-    pub indexed: HashSet<NodeRun>,
+    pub turn_nodes: HashSet<NodeRun>,
     /// The TURN servers that accept new clients.
     open_servers: Vec<ServerInfo>,
 }
@@ -90,7 +85,7 @@ pub type Windows = HashMap<NodeRun, Arc<ReplayWindow>>;
 impl LinkInfo {
     fn to_text(&self) -> String {
         let ips: String = self.ips.iter().map(|ip| format!(" {ip}")).collect();
-        format!("{} {}-{}{ips} kinds={}", self.link, self.ports.start(), self.ports.end(), self.last_kind)
+        format!("{} {}-{}{ips} {TURN_LINK_KINDS}", self.link, self.ports.start(), self.ports.end())
     }
 
     fn parse(text: &str) -> Option<Self> {
@@ -98,15 +93,8 @@ impl LinkInfo {
         let link = words.next()?.parse().ok()?;
         let (first, last) = words.next()?.split_once('-')?;
         let ports = first.parse().ok()?..=last.parse().ok()?;
-        let last_kind = words.clone().find_map(|word| word.strip_prefix("kinds=")?.parse().ok());
         let ips = words.filter_map(|word| word.parse().ok()).collect();
-        Some(Self { link, ports, ips, last_kind: last_kind.unwrap_or(Kind::Data as u8) })
-    }
-}
-
-impl LinkedNode {
-    pub fn supports(&self, kind: Kind) -> bool {
-        kind as u8 <= self.last_kind
+        Some(Self { link, ports, ips })
     }
 }
 
@@ -124,7 +112,7 @@ impl Nodes {
             nodes.ports.extend(ports.filter_map(|port| port.parse::<u16>().ok()));
             nodes.ips.extend(internal.into_iter().flatten().map(|address| canonical(address.ip())));
             nodes.ips.extend(link_info.iter().flat_map(|info| &info.ips));
-            // Earlier releases do not publish their ports, but these are known of them too.
+            // A node publishes its ports only once all are open, and only if it has a TURN server. These are known of all.
             let reached = internal.into_iter().flatten().filter(|address| !address.ip().is_loopback());
             nodes.ports.extend(reached.map(|address| address.port()));
             if let Some(info) = &server {
@@ -135,8 +123,7 @@ impl Nodes {
                 continue;
             }
             if let Some(info) = server {
-                nodes.turn_nodes.push(member.run.clone());
-                nodes.indexed.extend(member.info.has(Capability::Index).then(|| member.run.clone()));
+                nodes.turn_nodes.insert(member.run.clone());
                 nodes.open_servers.extend((!member.info.draining).then_some(info));
             }
             if let (Some(link_info), Some(link)) = (link_info, link) {
@@ -154,7 +141,7 @@ impl Nodes {
         }
         let key = own.secrets.first().and_then(|secret| LinkKey::new(secret, me, run));
         let Some((link, key)) = destination(own.listen.ip(), info.link).zip(key) else { return };
-        let node = Arc::new(LinkedNode { link, key, ports: info.ports, last_kind: info.last_kind });
+        let node = Arc::new(LinkedNode { link, key, ports: info.ports });
         for ip in info.ips {
             self.by_ip.entry(ip).or_default().push(node.clone());
         }
@@ -222,7 +209,7 @@ fn destination(own: IpAddr, other: SocketAddr) -> Option<SocketAddr> {
 /// This node's [`LinkInfo`] as text, if it has the `public` addresses, and others reach its link at `link`.
 pub fn published_link(settings: &TurnSettings, public: [Option<IpAddr>; 2], link: SocketAddr) -> String {
     let ips = public.into_iter().flatten().collect();
-    LinkInfo { link, ports: settings.config.ports.clone(), ips, last_kind: Kind::ToClient as u8 }.to_text()
+    LinkInfo { link, ports: settings.config.ports.clone(), ips }.to_text()
 }
 
 /// Publishes the `entries` of this node's TURN server, and again whenever they or the view have `changed`. Calls `update`
@@ -282,13 +269,12 @@ mod tests {
             link: "[fd00::1]:7403".parse().unwrap(),
             ports: 49_152..=65_535,
             ips: vec!["192.0.2.1".parse().unwrap(), "2001:db8::1".parse().unwrap()],
-            last_kind: 2,
         };
-        let first_release = "[fd00::1]:7403 49152-65535 192.0.2.1 2001:db8::1";
-        let text = format!("{first_release} kinds=2");
+        let addresses = "[fd00::1]:7403 49152-65535 192.0.2.1 2001:db8::1";
+        let text = format!("{addresses} {TURN_LINK_KINDS}");
         assert_eq!(link_info.to_text(), text);
         assert_eq!(LinkInfo::parse(&format!("{text} mtu=1400")).as_ref(), Some(&link_info));
-        assert_eq!(LinkInfo::parse(first_release), Some(LinkInfo { last_kind: 0, ..link_info }));
+        assert_eq!(LinkInfo::parse(addresses), Some(link_info));
         for bad in ["", "10.0.0.1:7403", "10.0.0.1 1-2", "relay:7403 1-2", "10.0.0.1:7403 1-70000", "10.0.0.1:7403 1"] {
             assert_eq!(LinkInfo::parse(bad), None, "{bad:?}");
         }

@@ -1,7 +1,6 @@
 //! Asks the nodes that the cluster's index names about users and clients, and answers their queries.
 
-use std::net::SocketAddr;
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -9,19 +8,18 @@ use futures::future::join_all;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use waystation_cluster::Cluster;
 use waystation_cluster::index::Topic;
+use waystation_cluster::links::Links;
 use waystation_cluster::proto::turn_query::Subject;
 use waystation_cluster::proto::{TurnFound, TurnQuery, frame::Body, reply};
+use waystation_cluster::{Cluster, FrameHandler};
 use waystation_domain::clock::Millis;
 use waystation_domain::ids::NodeRun;
-use waystation_domain::placement::KeyHash;
 use waystation_platform::time;
 
 use super::look_ups::{Answer, Location, Question};
-use super::own_clients::{address_key, write_address};
+use super::own_clients::{address_key, read_address, write_address};
 use super::quota::UserDigest;
-use super::remote_clients::read_address;
 use super::shared::Shared;
 use super::worker::{Workers, now};
 
@@ -31,6 +29,26 @@ pub const MAX_QUESTIONS: usize = 8_192;
 /// Time-out of a query. Clients over UDP repeat their requests after as long.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// A node that was asked, and its reply unless it was silent.
+type Reply = (NodeRun, Option<TurnFound>);
+
+/// Replies to the queries of other nodes.
+pub struct Responder {
+    pub shared: Arc<Shared>,
+    pub links: Links,
+}
+
+impl FrameHandler for Responder {
+    fn frame(&self, from: &NodeRun, ask: u64, body: Body) {
+        if let Body::TurnQuery(query) = body {
+            self.links.reply(from, ask, reply::Body::TurnFound(answer(&self.shared, &query, time::monotonic())));
+        }
+    }
+
+    /// Nothing is sent again: a query that was lost times out, and the client repeats its request.
+    fn link_up(&self, _: &NodeRun) {}
+}
+
 /// Finds the answers to the questions of the workers, and gives them to these.
 pub async fn run(questions: mpsc::Receiver<Question>, shared: &Shared, workers: Weak<Workers>, cluster: Cluster) {
     let workers = &workers;
@@ -39,10 +57,8 @@ pub async fn run(questions: mpsc::Receiver<Question>, shared: &Shared, workers: 
         // The node is listed before it counts, and until the allocation has a listing of its own. So the owner gets
         // both in one batch.
         let _listing = question.user.map(|user| cluster.index.list(Topic::TurnUsers, user.key()));
-        let answer = match question.user {
-            Some(user) => Answer::Allocations(user, count(shared, cluster, user).await),
-            None => Answer::Location(locate(shared, cluster, question.client.address).await),
-        };
+        let replies = ask(shared, cluster, question).await;
+        let answer = combine(question, replies, time::monotonic());
         if let Some(workers) = workers.upgrade() {
             workers.run(&workers.all[question.worker], |server, io| server.resume(question, answer, now(), io));
         }
@@ -50,35 +66,15 @@ pub async fn run(questions: mpsc::Receiver<Question>, shared: &Shared, workers: 
     ReceiverStream::new(questions).for_each_concurrent(MAX_QUESTIONS, handle).await;
 }
 
-/// The allocations of a silent node do not count, like those of a dead one.
-async fn count(shared: &Shared, cluster: &Cluster, user: UserDigest) -> usize {
-    let replies = ask(shared, cluster, (Topic::TurnUsers, user.key()), Subject::User(user.0)).await;
-    let counts = replies.into_iter().filter_map(|(_, found)| found).map(|found| found.allocations as usize);
-    counts.fold(0, usize::saturating_add)
-}
-
-async fn locate(shared: &Shared, cluster: &Cluster, address: SocketAddr) -> Location {
-    let subject = Subject::Address(write_address(address));
-    let replies = ask(shared, cluster, (Topic::TurnClients, address_key(address)), subject).await;
-    let is_complete = replies.iter().all(|(_, found)| found.is_some());
-    let holders = replies.into_iter().filter_map(|(node, found)| Some((node, found.filter(|f| f.allocations > 0)?)));
-    match holders.min_by_key(|(_, found)| found.age_ms) {
-        Some((node, found)) => Location::At(node, Millis(time::monotonic().0.saturating_sub(found.age_ms))),
-        None if is_complete => Location::Nowhere,
-        None => Location::Unknown,
-    }
-}
-
-/// Asks the nodes that may have something of a key. Those of earlier releases announce their clients instead.
-async fn ask(
-    shared: &Shared,
-    cluster: &Cluster,
-    (topic, key): (Topic, KeyHash),
-    subject: Subject,
-) -> Vec<(NodeRun, Option<TurnFound>)> {
+/// Asks the nodes that the index names for the user or the client of a question.
+async fn ask(shared: &Shared, cluster: &Cluster, question: Question) -> Vec<Reply> {
+    let (topic, key) = match question.user {
+        Some(user) => (Topic::TurnUsers, user.key()),
+        None => (Topic::TurnClients, address_key(question.client.address)),
+    };
     let mut nodes = cluster.index.nodes_with(topic, key).await;
-    nodes.retain(|node| shared.nodes.load().indexed.contains(node));
-    let query = &Body::TurnQuery(TurnQuery { subject: Some(subject) });
+    nodes.retain(|node| shared.nodes.load().turn_nodes.contains(node));
+    let query = &Body::TurnQuery(query(question));
     let ask_one = |node: NodeRun| async move {
         match cluster.links.ask(&node, query.clone(), QUERY_TIMEOUT).await {
             Ok(reply::Body::TurnFound(found)) => (node, Some(found)),
@@ -86,6 +82,31 @@ async fn ask(
         }
     };
     join_all(nodes.into_iter().map(ask_one)).await
+}
+
+/// A question as other nodes get it.
+pub fn query(question: Question) -> TurnQuery {
+    let subject = match question.user {
+        Some(user) => Subject::User(user.0),
+        None => Subject::Address(write_address(question.client.address)),
+    };
+    TurnQuery { subject: Some(subject) }
+}
+
+/// Combines the replies of all nodes that were asked. The allocations of a silent node do not count, like those of a
+/// dead one.
+pub fn combine(question: Question, replies: Vec<Reply>, now: Millis) -> Answer {
+    let is_complete = replies.iter().all(|(_, found)| found.is_some());
+    let holders = replies.into_iter().filter_map(|(node, found)| Some((node, found.filter(|f| f.allocations > 0)?)));
+    if let Some(user) = question.user {
+        let counts = holders.map(|(_, found)| found.allocations as usize);
+        return Answer::Allocations(user, counts.fold(0, usize::saturating_add));
+    }
+    Answer::Location(match holders.min_by_key(|(_, found)| found.age_ms) {
+        Some((node, found)) => Location::At(node, Millis(now.0.saturating_sub(found.age_ms))),
+        None if is_complete => Location::Nowhere,
+        None => Location::Unknown,
+    })
 }
 
 /// The reply to the query of another node.

@@ -16,7 +16,7 @@ use super::allocation::{Allocation, Relay};
 use super::client::{Client, Ingress};
 use super::direction::Direction;
 use super::family::Family;
-use super::look_ups::{LookUps, Purpose, REQUEST_TIMEOUT};
+use super::look_ups::{LookUps, Purpose};
 use super::refusal::{DropReason, TurnRefusal};
 use super::settings::TurnSettings;
 use super::shared::Shared;
@@ -57,9 +57,6 @@ pub struct Server {
     pub(super) clients: [HashMap<u16, Arc<Client>, RandomState>; 2],
     /// The last datagram to another node. The next one reuses its memory.
     pub(super) sealed: Vec<u8>,
-    /// Clients whose allocations here have ended lately, and which have others at nodes of earlier releases. Their
-    /// requests may still be about the ended ones, so they are not handed over.
-    pub(super) ended: HashMap<Client, Millis>,
     pub(super) look_ups: LookUps,
     /// Data to peers and to clients.
     pub(super) relayed: [Relayed; 2],
@@ -73,9 +70,9 @@ pub struct Server {
 
 impl Server {
     pub(super) fn new(worker: usize, shared: Arc<Shared>) -> Self {
-        let (allocations, clients, sealed, ended, look_ups, clock, next_swept, in_use) = Default::default();
+        let (allocations, clients, sealed, look_ups, clock, next_swept, in_use) = Default::default();
         let relayed = Direction::ALL.map(|direction| Relayed::new(&shared.metrics.turn, direction));
-        Self { worker, shared, allocations, clients, sealed, ended, look_ups, relayed, clock, next_swept, in_use }
+        Self { worker, shared, allocations, clients, sealed, look_ups, relayed, clock, next_swept, in_use }
     }
 
     /// Creates the server of a node with one worker, for fuzz targets.
@@ -132,7 +129,6 @@ impl Server {
         if self.next_swept == 0 {
             (self.clock, self.in_use) = (now.monotonic, 0);
             self.look_ups.sweep(now.monotonic);
-            self.ended.retain(|_, ended| ended.plus(REQUEST_TIMEOUT) > now.monotonic);
         }
         let part: Vec<_> = self.shared.relayed_by(self.worker, self.next_swept).take(SWEEP_STEP).collect();
         self.next_swept = part.get(SWEEP_STEP - 1).map_or(0, |(next, ..)| *next);
@@ -206,10 +202,7 @@ impl Server {
         }
         if allocation.relays.iter().all(Option::is_none) {
             self.allocations.remove(&client);
-            if self.shared.remote_clients.node_of(client.address).is_some() {
-                self.ended.insert(client, self.clock);
-            }
-            if !self.shared.nodes.load().indexed.is_empty() {
+            if !self.shared.nodes.load().turn_nodes.is_empty() {
                 self.look_ups.release(client, self.clock);
             }
             self.shared.metrics.turn.allocations.dec();

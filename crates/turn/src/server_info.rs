@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use super::client::Transport;
 use super::family::Family;
 
-/// Begins the word with [`ServerInfo::shared_tls`], which earlier releases pass over.
+/// Begins the word with [`ServerInfo::shared_tls`].
 const SHARED_TLS: &str = "turns=";
 
 /// The addresses at which clients reach a TURN server.

@@ -34,12 +34,11 @@ use super::own_clients::OwnClients;
 use super::ports::{Ports, Reservations};
 use super::quota::AllocationQuota;
 use super::refusal::{DropReason, TurnRefusal};
-use super::remote_clients::RemoteClients;
 use super::settings::{NodeCertificates, TurnSettings};
 
-/// Time after a change of the cluster in which other nodes may have clients that this one does not know: a new node has
-/// yet to announce them, and one that has gone may only be paused.
-const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time after a change of the cluster in which other nodes may have clients that this one cannot find: a node that has
+/// gone may only be paused, and nodes return to the view one by one.
+const SETTLING_TIME: Duration = Duration::from_secs(10);
 
 pub struct Shared {
     pub settings: TurnSettings,
@@ -80,7 +79,6 @@ pub struct Shared {
     pub own_ips: ArcSwap<OwnIps>,
     pub nodes: ArcSwap<Nodes>,
     pub own_clients: OwnClients,
-    pub remote_clients: RemoteClients,
     /// Takes the questions to other nodes, once this one has joined its cluster.
     pub questions: OnceLock<mpsc::Sender<Question>>,
     /// The time until which other nodes may have clients that this one does not know, by the monotonic clock, in
@@ -125,7 +123,6 @@ impl Shared {
             own_ips: ArcSwap::default(),
             nodes: ArcSwap::default(),
             own_clients: OwnClients::default(),
-            remote_clients: RemoteClients::default(),
             questions: OnceLock::new(),
             clients_unknown_until: AtomicU64::new(0),
             next_number: AtomicU64::new(1),
@@ -263,13 +260,9 @@ impl Shared {
         let link = self.settings.link.as_ref().filter(|_| has_link);
         let nodes = Nodes::new(view, link, windows);
         if link.is_some() && nodes.turn_nodes != self.nodes.load().turn_nodes {
-            self.clients_unknown_until.store(now.plus(ANNOUNCEMENT_TIMEOUT).0, Ordering::Relaxed);
+            self.clients_unknown_until.store(now.plus(SETTLING_TIME).0, Ordering::Relaxed);
         }
-        let earlier: Vec<_> = nodes.turn_nodes.iter().filter(|node| !nodes.indexed.contains(node)).cloned().collect();
-        self.own_clients.follow(&earlier);
         self.nodes.store(Arc::new(nodes));
-        self.remote_clients.retain_nodes(|node| view.is_live(node));
-        self.count_remote_clients();
     }
 
     /// Queues a question to other nodes. Returns false if there is no room for it.
@@ -280,11 +273,6 @@ impl Shared {
     /// Whether this node can find the clients of all others.
     pub fn knows_all_clients(&self, now: Millis) -> bool {
         now.0 >= self.clients_unknown_until.load(Ordering::Relaxed)
-    }
-
-    pub fn count_remote_clients(&self) {
-        let clients = self.remote_clients.count();
-        self.metrics.turn.remote_clients.set(i64::try_from(clients).unwrap_or(i64::MAX));
     }
 
     pub fn next_number(&self) -> u64 {

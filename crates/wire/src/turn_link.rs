@@ -38,8 +38,8 @@ const TAG_BYTES: usize = 16;
 const IPV4: u8 = 4;
 const IPV6: u8 = 6;
 
-/// The kinds of datagrams. A node publishes the last one that it supports, and gets no later one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd)]
+/// The kinds of datagrams.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// Data from one relayed address to another.
     Data = 0,

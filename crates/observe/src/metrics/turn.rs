@@ -18,8 +18,6 @@ metrics! {
     allocations: Gauge = "turn_allocations", "TURN allocations at this node";
     allocated: Counter = "turn_allocated", "TURN allocations made";
     bindings: Counter = "turn_bindings", "STUN Binding requests answered";
-    remote_clients: Gauge = "turn_remote_clients",
-        "TURN allocations that nodes without the cluster's index have announced to this one";
     look_ups: Family<Reason, Counter> = "turn_look_ups", "Look-ups of TURN users and clients at other nodes, by reason",
         reasons(&["quota", "request", "data"]);
     handed_over: Counter = "turn_handed_over", "Datagrams of TURN clients handed over to the node with their allocation";

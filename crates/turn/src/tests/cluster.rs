@@ -6,8 +6,8 @@ use stun_types::message::MessageWrite as _;
 use turn_types::message::{ALLOCATE, CREATE_PERMISSION, REFRESH};
 
 use super::messages::{Response, START, UDP, User, With, on_channel, request};
-use super::nodes::{Linked, Nodes, run};
-use super::support::peer;
+use super::nodes::{Linked, Nodes};
+use super::support::{Sent, peer};
 use crate::Transport;
 use crate::nodes::PORTS_KEY;
 use waystation_security::address_range::AddressRange;
@@ -17,19 +17,18 @@ fn a_user_has_one_quota_in_the_whole_cluster() {
     let mut nodes = Nodes::with(4, |settings| settings.config.user_allocations = 3);
     let users = [1, 2, 3, 4].map(|port| User::new("alice", port));
     for (at, user) in (0..3).zip(&users) {
-        nodes.0[at].node.allocate(user);
-        nodes.exchange();
+        nodes.allocate(at, user);
     }
     assert_eq!(nodes.ask(3, &users[3], ALLOCATE, &[UDP]).error(), Some(486));
     assert_eq!(nodes.ask(3, &User::new("bob", 5), ALLOCATE, &[UDP]).error(), None);
 
     nodes.ask(0, &users[0], REFRESH, &[With::Lifetime(0)]);
-    nodes.exchange();
     assert_eq!(nodes.ask(3, &users[3], ALLOCATE, &[UDP]).error(), None);
-    nodes.exchange();
     assert_eq!(nodes.ask(0, &users[0], ALLOCATE, &[UDP]).error(), Some(486));
-    // A node dies.
+    // A node dies. Its allocations count neither while it is silent, nor once it has left the view.
     nodes.0.remove(1);
+    assert_eq!(nodes.ask(0, &users[0], ALLOCATE, &[UDP]).error(), None);
+    nodes.ask(0, &users[0], REFRESH, &[With::Lifetime(0)]);
     nodes.gossip();
     assert_eq!(nodes.ask(0, &users[0], ALLOCATE, &[UDP]).error(), None);
 }
@@ -40,30 +39,9 @@ fn users_of_credentials_without_a_name_have_quotas_by_their_addresses_in_the_who
     let mut nodes = Nodes::with(2, |settings| settings.config.user_allocations = 1);
     let [first, second] = [1, 2].map(|port| User::called((START + 60).to_string(), port));
     let elsewhere = second.clone().at([198, 51, 100, 2]);
-    nodes.0[0].node.allocate(&first);
-    nodes.exchange();
+    nodes.allocate(0, &first);
     assert_eq!(nodes.ask(1, &second, ALLOCATE, &[UDP]).error(), Some(486));
     assert_eq!(nodes.ask(1, &elsewhere, ALLOCATE, &[UDP]).error(), None);
-}
-
-#[test]
-fn all_clients_are_announced_again_after_a_link_has_broken() {
-    let mut nodes = Nodes::new(2);
-    let [alice, bob] = [User::new("alice", 1), User::new("bob", 2)];
-    nodes.0[0].node.allocate(&alice);
-    nodes.exchange();
-    // These messages do not arrive, because the link breaks.
-    nodes.ask(0, &alice, REFRESH, &[With::Lifetime(0)]);
-    nodes.0[0].node.allocate(&bob);
-    let second = run(2);
-    while nodes.0[0].node.shared.own_clients.next_message(&second).is_some() {}
-    nodes.exchange();
-    assert!(nodes.0[1].node.shared.remote_clients.node_of(alice.client.address).is_some());
-    nodes.0[0].node.shared.own_clients.resync(&second);
-    nodes.exchange();
-    let clients = &nodes.0[1].node.shared.remote_clients;
-    assert_eq!((clients.count(), clients.node_of(alice.client.address)), (1, None));
-    assert!(clients.node_of(bob.client.address).is_some());
 }
 
 fn alternates(response: &Response) -> Vec<String> {
@@ -75,7 +53,7 @@ fn alternates(response: &Response) -> Vec<String> {
 #[test]
 fn a_draining_node_names_an_alternate_server_with_the_requested_family() {
     let (mut nodes, alice, bob) = (Nodes::new(3), User::new("alice", 1), User::new("bob", 2));
-    let relay = nodes.0[0].node.allocate(&alice);
+    let relay = nodes.allocate(0, &alice);
     nodes.ask(0, &alice, CREATE_PERMISSION, &[With::Peer(peer(1))]);
     nodes.0[0].node.shared.drain(true);
     nodes.0[1].node.shared.drain(true);
@@ -114,7 +92,9 @@ fn a_client_that_is_sent_to_another_node_can_sign_with_the_nonce_from_there() {
     alice.client.address.set_port(2);
     for (user, error) in [(&elsewhere, Some(438)), (&alice, None)] {
         let signed = user.sign(request(ALLOCATE, &[UDP]), &nonce);
-        assert_eq!(nodes.0[1].node.response(user, &signed).unwrap().error(), error);
+        let left = nodes.send(1, user, &signed);
+        let [(1, Sent::ToClient(_, response))] = &left[..] else { panic!("{left:?}") };
+        assert_eq!(response.error(), error);
     }
 }
 
@@ -138,7 +118,7 @@ fn another_node_is_named_only_if_it_has_the_family() {
 fn no_client_reaches_the_gossip_and_link_ports_of_the_nodes() {
     let mut nodes = Nodes::with(2, |settings| settings.peers.allowed.push("10.0.0.0/24".parse().unwrap()));
     let alice = User::new("alice", 1);
-    nodes.0[0].node.allocate(&alice);
+    nodes.allocate(0, &alice);
     let internal = ["10.0.0.1:7401", "10.0.0.1:7403", "10.0.0.2:7400", "10.0.0.2:7401", "10.0.0.2:7403"];
     for (number, address) in (0x4000..).zip(internal) {
         nodes.0[0].node.bind(&alice, number, address.parse().unwrap());
@@ -157,7 +137,7 @@ fn the_ports_of_another_node_stay_closed_where_its_machine_is_open() {
     other.info.extras.insert(PORTS_KEY.to_owned(), "443 4001".to_owned());
     nodes.0[0].set_view(vec![other]);
     let alice = User::new("alice", 1);
-    nodes.0[0].node.allocate(&alice);
+    nodes.allocate(0, &alice);
     let peers =
         ["192.0.2.2", "10.0.0.2"].into_iter().flat_map(|ip| [443, 3478, 4001, 7401, 10_000].map(|port| (ip, port)));
     for (number, (ip, port)) in (0x4000..).zip(peers) {

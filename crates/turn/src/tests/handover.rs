@@ -6,18 +6,18 @@ use stun_types::message::{BINDING, MessageWrite as _};
 use turn_types::message::{ALLOCATE, CHANNEL_BIND, CREATE_PERMISSION, REFRESH};
 
 use super::messages::{Response, UDP, User, With, on_channel, request, send};
-use super::nodes::{Nodes, link, member, run};
+use super::nodes::{Nodes, member, run};
 use super::support::{Node, Sent, peer};
 use crate::Transport;
-use crate::nodes::{LINK_INFO_KEY, SERVER_INFO_KEY};
-use waystation_cluster::proto::{TurnClient, TurnClients};
+use crate::look_ups::Location;
+use crate::nodes::LINK_INFO_KEY;
+use waystation_domain::clock::Millis;
 
 /// Two nodes, and a client of the first with a channel to a peer.
 fn called() -> (Nodes, User, SocketAddr) {
     let (mut nodes, alice) = (Nodes::new(2), User::new("alice", 1));
-    let relay = nodes.0[0].node.allocate(&alice);
+    let relay = nodes.allocate(0, &alice);
     nodes.0[0].node.bind(&alice, 0x4000, peer(1));
-    nodes.exchange();
     (nodes, alice, relay)
 }
 
@@ -45,39 +45,47 @@ fn a_client_keeps_its_allocation_when_its_datagrams_arrive_at_another_node() {
     assert_eq!((*client, indication.data()), (alice.client, (peer(2), b"in".to_vec())));
 
     assert_eq!(nodes.ask(1, &alice, REFRESH, &[With::Lifetime(0)]).error(), None);
-    nodes.exchange();
     assert_eq!(nodes.ask(1, &alice, REFRESH, &[]).error(), Some(437));
     nodes.0.iter().for_each(|node| node.node.assert_idle());
 }
 
 #[test]
-fn a_moved_client_is_not_refused_before_all_nodes_have_announced_their_clients() {
+fn a_moved_client_is_not_refused_while_its_node_may_only_be_paused() {
     let (mut nodes, alice, _) = called();
     // A node that is paused for a few seconds counts as dead meanwhile.
     nodes.0[1].set_view(Vec::new());
     let refresh = nodes.0[1].node.signed(&alice, REFRESH, &[]);
-    assert_eq!(nodes.0[1].node.response(&alice, &refresh), None);
+    assert_eq!(nodes.send(1, &alice, &refresh), []);
     nodes.gossip();
-    assert_eq!(nodes.0[1].node.response(&alice, &refresh), None);
-    nodes.0[0].node.shared.own_clients.resync(&run(2));
-    nodes.exchange();
     assert_eq!(nodes.ask(1, &alice, REFRESH, &[]).error(), None);
 
     nodes.0[1].set_view(Vec::new());
     nodes.pass(10);
-    assert_eq!(nodes.0[1].node.ask(&alice, REFRESH, &[]).error(), Some(437));
+    assert_eq!(nodes.ask(1, &alice, REFRESH, &[]).error(), Some(437));
 }
 
-/// Links are open to nodes that gossip does not count as live yet.
 #[test]
-fn a_moved_client_is_not_refused_if_its_node_has_announced_it_before_it_counts_as_live() {
-    let (mut nodes, alice, _) = called();
+fn a_moved_client_is_not_refused_if_its_node_returns_to_the_view_after_another() {
+    let (mut nodes, alice) = (Nodes::new(3), User::new("alice", 1));
+    nodes.allocate(0, &alice);
     nodes.0[1].set_view(Vec::new());
-    nodes.0[0].node.shared.own_clients.resync(&run(2));
-    nodes.exchange();
+    nodes.pass(10);
+    let third = nodes.0[2].published();
+    nodes.0[1].set_view(vec![third]);
     let refresh = nodes.0[1].node.signed(&alice, REFRESH, &[]);
-    assert_eq!(nodes.0[1].node.response(&alice, &refresh), None);
+    assert_eq!(nodes.send(1, &alice, &refresh), []);
     nodes.gossip();
+    assert_eq!(nodes.ask(1, &alice, REFRESH, &[]).error(), None);
+}
+
+#[test]
+fn a_moved_client_is_not_refused_while_its_node_is_silent() {
+    let (mut nodes, alice) = (Nodes::new(3), User::new("alice", 1));
+    nodes.allocate(2, &alice);
+    let silent = nodes.0.remove(2);
+    let refresh = nodes.0[1].node.signed(&alice, REFRESH, &[]);
+    assert_eq!(nodes.send(1, &alice, &refresh), []);
+    nodes.0.push(silent);
     assert_eq!(nodes.ask(1, &alice, REFRESH, &[]).error(), None);
 }
 
@@ -163,13 +171,12 @@ fn a_moved_client_gets_a_new_nonce_once_also_if_the_clock_was_set_back() {
 }
 
 #[test]
-fn a_datagram_is_handed_over_once_although_two_nodes_list_the_other_for_its_client() {
+fn a_datagram_is_handed_over_once_although_two_nodes_have_located_its_client_at_each_other() {
     let (mut nodes, alice) = (Nodes::new(2), User::new("alice", 1));
-    let address = [&[198, 51, 100, 1][..], &1_u16.to_be_bytes()].concat().into();
-    let client = TurnClient { number: 1, address, udp: true, user: 7 };
-    let message = TurnClients { added: vec![client], ..TurnClients::default() };
-    nodes.0[0].node.shared.remote_clients.apply(&run(2), &message);
-    nodes.0[1].node.shared.remote_clients.apply(&run(1), &message);
+    for (linked, other) in nodes.0.iter_mut().zip([run(2), run(1)]) {
+        let Node { workers, now, .. } = &mut linked.node;
+        workers[0].look_ups.locations.insert(alice.client, (Location::At(other, Millis(0)), now.monotonic));
+    }
     for at in [0, 1] {
         assert!(nodes.send(at, &alice, &on_channel(0x4000, b"out")).is_empty());
         assert_eq!(
@@ -184,15 +191,25 @@ fn a_datagram_is_handed_over_once_although_two_nodes_list_the_other_for_its_clie
 fn a_client_may_have_allocations_at_two_nodes_and_end_one() {
     let (mut nodes, alice, relay) = called();
     assert_eq!(nodes.ask(1, &alice, ALLOCATE, &[UDP]).error(), None);
-    nodes.exchange();
     assert_eq!(nodes.ask(1, &alice, REFRESH, &[With::Lifetime(0)]).error(), None);
-    nodes.exchange();
     // The response was lost, so the client repeats the request.
     assert_eq!(nodes.ask(1, &alice, REFRESH, &[With::Lifetime(0)]).error(), Some(437));
     assert_eq!(nodes.data_reaches(0, relay, peer(1)), [0]);
     nodes.pass(60);
     nodes.sweep();
     assert_eq!(nodes.ask(1, &alice, REFRESH, &[]).error(), None, "later it is one that a balancer has sent there");
+}
+
+#[test]
+fn of_several_allocations_at_other_nodes_the_newest_gets_the_datagrams() {
+    for (older, newer) in [(0, 1), (1, 0)] {
+        let (mut nodes, alice) = (Nodes::new(3), User::new("alice", 1));
+        nodes.allocate(older, &alice);
+        nodes.pass(1);
+        nodes.allocate(newer, &alice);
+        assert_eq!(nodes.ask(2, &alice, REFRESH, &[With::Lifetime(0)]).error(), None);
+        nodes.0[newer].node.assert_idle();
+    }
 }
 
 #[test]
@@ -211,8 +228,7 @@ fn tcp_clients_and_binding_requests_are_served_at_the_node_that_they_reach() {
 fn the_worker_with_the_allocation_gets_what_another_has_received() {
     let (mut nodes, mut alice) = (Nodes::new(2), User::new("alice", 1));
     alice.worker = 1;
-    nodes.0[0].node.allocate(&alice);
-    nodes.exchange();
+    nodes.allocate(0, &alice);
     let refresh = nodes.0[1].node.signed(&alice, REFRESH, &[]);
     let sent = nodes.send(1, &alice, &refresh);
     let [(0, Sent::FromClient(1, node, from, to, datagram))] = &sent[..] else { panic!("{sent:?}") };
@@ -220,14 +236,19 @@ fn the_worker_with_the_allocation_gets_what_another_has_received() {
 }
 
 #[test]
-fn nodes_of_the_first_release_get_no_announcements_and_no_datagrams() {
+fn a_node_without_a_link_gets_no_datagrams() {
     let (mut nodes, alice, _) = called();
-    let mut old = nodes.0[0].published();
-    old.info.extras.insert(LINK_INFO_KEY.to_owned(), format!("{} 50000-50019 192.0.2.1", link(1)));
-    nodes.0[1].set_view(vec![old.clone()]);
+    let mut unlinked = nodes.0[0].published();
+    unlinked.info.extras.remove(LINK_INFO_KEY);
+    nodes.0[1].set_view(vec![unlinked]);
     assert_eq!(nodes.ask(1, &alice, REFRESH, &[]).error(), Some(437));
-    old.info.extras.remove(SERVER_INFO_KEY);
-    nodes.0[1].set_view(vec![old, member(3, None)]);
-    nodes.0[1].node.allocate(&User::new("bob", 2));
-    assert!([1, 3].iter().all(|number| nodes.0[1].node.shared.own_clients.next_message(&run(*number)).is_none()));
+}
+
+#[test]
+fn nothing_is_looked_up_if_no_other_node_has_a_turn_server() {
+    let (mut nodes, alice) = (Nodes::new(1), User::new("alice", 1));
+    nodes.0[0].set_view(vec![member(2, None)]);
+    assert_eq!(nodes.0[0].node.ask(&alice, REFRESH, &[]).error(), Some(437));
+    nodes.0[0].node.allocate(&alice);
+    assert!(nodes.0[0].questions.is_empty());
 }

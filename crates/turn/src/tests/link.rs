@@ -109,7 +109,7 @@ fn another_spelling_of_another_nodes_address_is_denied() {
     }
 }
 
-/// Nodes of earlier releases have no link, nor have those whose link others cannot reach.
+/// A node publishes no link if others cannot reach it.
 #[test]
 fn a_node_without_a_link_is_a_peer_like_others() {
     let (mut first, alice) = (Linked::new(1, &[7]), User::new("alice", 1));

@@ -1,46 +1,35 @@
-//! Tests of datagrams that wait for the answers of nodes with the index.
+//! Tests of datagrams that wait for the answers of other nodes.
 
 use stun_types::message::Method;
-use tokio::sync::mpsc;
 use turn_types::message::{ALLOCATE, REFRESH};
 
 use super::messages::{UDP, User, With, on_channel};
 use super::nodes::{Nodes, run};
 use super::support::{Sent, peer};
-use crate::look_ups::{Answer, Location, Purpose, Question};
+use crate::look_ups::{Answer, Location, Purpose};
 use crate::quota::UserDigest;
-use waystation_cluster::node_info::NodeInfo;
 use waystation_domain::clock::Millis;
 
-/// Two nodes. The second takes the first for one with the index, and the test answers its questions.
+/// Two nodes. The test answers the questions of the second.
 struct Pair {
     nodes: Nodes,
-    questions: mpsc::Receiver<Question>,
 }
 
 impl Pair {
     fn new() -> Self {
-        let mut nodes = Nodes::with(2, |settings| settings.config.user_allocations = 2);
-        let mut first = nodes.0[0].published();
-        first.info.capabilities = NodeInfo::new(String::new(), first.info.region.clone()).capabilities;
-        nodes.0[1].set_view(vec![first]);
-        let (sender, questions) = mpsc::channel(1 << 16);
-        nodes.0[1].node.shared.questions.set(sender).unwrap();
-        Self { nodes, questions }
+        Self { nodes: Nodes::with(2, |settings| settings.config.user_allocations = 2) }
     }
 
     /// Sends a request that must wait.
     fn request(&mut self, user: &User, method: Method, attributes: &[With<'_>]) {
         let request = self.nodes.0[1].node.signed(user, method, attributes);
-        assert_eq!(self.nodes.send(1, user, &request), []);
+        assert_eq!(self.nodes.receive(1, user, &request), []);
     }
 
     /// Answers the next question, and returns what leaves the cluster because of it.
     fn answer(&mut self, answer: Answer) -> Vec<Sent> {
-        let (question, node) = (self.questions.try_recv().unwrap(), &mut self.nodes.0[1].node);
-        node.workers[question.worker].resume(question, answer, node.now, &mut node.sockets);
-        let sent = std::mem::take(&mut node.sockets.sent);
-        self.nodes.deliver(1, sent).into_iter().map(|(_, sent)| sent).collect()
+        let question = self.nodes.0[1].questions.try_recv().unwrap();
+        self.nodes.resume(1, question, answer).into_iter().map(|(_, sent)| sent).collect()
     }
 
     /// Answers the next question, and returns the error of the one response that follows.
@@ -70,7 +59,6 @@ fn an_allocation_waits_for_the_count_of_its_user() {
         pair.request(&User::new("alice", port), ALLOCATE, &[UDP]);
         assert_eq!(pair.error_after(of_alice(elsewhere)), error);
     }
-    assert!(pair.nodes.0[1].node.shared.own_clients.next_message(&run(1)).is_none(), "nothing is announced");
 }
 
 #[test]
@@ -86,16 +74,16 @@ fn a_client_that_leaves_while_its_user_is_counted_gets_no_allocation() {
 #[test]
 fn data_of_a_moved_client_waits_for_one_look_up_and_not_for_later_ones() {
     let (mut pair, alice, data) = (Pair::new(), User::new("alice", 1), on_channel(0x4000, b"out"));
-    pair.nodes.0[0].node.allocate(&alice);
+    pair.nodes.allocate(0, &alice);
     pair.nodes.0[0].node.bind(&alice, 0x4000, peer(1));
-    (0..3).for_each(|_| assert_eq!(pair.nodes.send(1, &alice, &data), []));
+    (0..3).for_each(|_| assert_eq!(pair.nodes.receive(1, &alice, &data), []));
     assert_eq!(pair.answer(at_first(Millis(0))).len(), 3);
-    assert_eq!(pair.nodes.send(1, &alice, &data).len(), 1);
-    assert!(pair.questions.is_empty());
+    assert_eq!(pair.nodes.receive(1, &alice, &data).len(), 1);
+    assert!(pair.nodes.0[1].questions.is_empty());
     pair.nodes.pass(3);
-    assert_eq!(pair.nodes.send(1, &alice, &data).len(), 1);
+    assert_eq!(pair.nodes.receive(1, &alice, &data).len(), 1);
     pair.answer(Answer::Location(Location::Unknown));
-    assert_eq!(pair.nodes.send(1, &alice, &data).len(), 1, "a silent node changes nothing");
+    assert_eq!(pair.nodes.receive(1, &alice, &data).len(), 1, "a silent node changes nothing");
 }
 
 #[test]
@@ -105,7 +93,7 @@ fn a_request_is_refused_only_if_all_nodes_have_denied_its_client() {
     assert_eq!(pair.answer(Answer::Location(Location::Unknown)), []);
     pair.request(&alice, REFRESH, &[]);
     assert_eq!(pair.error_after(Answer::Location(Location::Nowhere)), Some(437));
-    pair.nodes.0[0].node.allocate(&alice);
+    pair.nodes.allocate(0, &alice);
     pair.nodes.pass(1);
     pair.request(&alice, REFRESH, &[]);
     assert_eq!(pair.error_after(at_first(Millis(0))), None);
@@ -115,7 +103,7 @@ fn a_request_is_refused_only_if_all_nodes_have_denied_its_client() {
 #[test]
 fn a_repeated_release_does_not_end_an_older_allocation_at_another_node() {
     let (mut pair, alice) = (Pair::new(), User::new("alice", 1));
-    pair.nodes.0[0].node.allocate(&alice);
+    pair.nodes.allocate(0, &alice);
     pair.request(&alice, ALLOCATE, &[UDP]);
     assert_eq!(pair.error_after(of_alice(1)), None);
     assert_eq!(pair.nodes.ask(1, &alice, REFRESH, &[With::Lifetime(0)]).error(), None);
@@ -134,16 +122,16 @@ fn look_ups_for_strangers_are_bounded_and_leave_room_for_requests() {
         for port in ports {
             let mut stranger = alice.clone();
             stranger.client.address.set_port(port);
-            pair.nodes.send(1, &stranger, &on_channel(0x4000, b"out"));
+            pair.nodes.receive(1, &stranger, &on_channel(0x4000, b"out"));
         }
-        let asked = pair.questions.len();
+        let asked = pair.nodes.0[1].questions.len();
         (0..asked).for_each(|_| drop(pair.answer(Answer::Location(Location::Nowhere))));
         asked
     };
     let asked = [10_000..12_000, 12_000..14_000, 14_000..16_000].map(|ports| flood(&mut pair, ports));
     assert_eq!(asked, [1_024, 976, 0], "at once, and in a second");
     pair.request(&alice, REFRESH, &[]);
-    assert_eq!(pair.questions.try_recv().unwrap().purpose, Purpose::Request);
+    assert_eq!(pair.nodes.0[1].questions.try_recv().unwrap().purpose, Purpose::Request);
     pair.nodes.pass(1);
     assert_eq!(flood(&mut pair, 10_000..10_010), 0, "the answers are kept");
     assert_eq!(flood(&mut pair, 16_000..16_010), 10);

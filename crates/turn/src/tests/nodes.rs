@@ -1,20 +1,25 @@
-//! Nodes of one cluster for tests, without gossip and links.
+//! Nodes of one cluster for tests, without gossip, links and the index. A look-up asks all TURN servers in the
+//! view, as it does when the index cannot narrow them down.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use stun_types::message::Method;
+use tokio::sync::mpsc;
+use turn_types::message::ALLOCATE;
 
-use super::messages::{Response, User, With};
+use super::messages::{Response, UDP, User, With};
 use super::support::{Node, Sent};
+use crate::look_ups::{Answer, Question};
 use crate::nodes::{LINK_INFO_KEY, SERVER_INFO_KEY, Windows, published_link};
-use crate::{LinkSettings, ServerInfo, TurnSettings};
-use waystation_cluster::capabilities::Capability;
+use crate::{LinkSettings, ServerInfo, TurnSettings, queries};
 use waystation_cluster::node_info::NodeInfo;
 use waystation_cluster::view::{Member, View};
 use waystation_domain::ids::{Generation, NodeRun};
 
 pub struct Linked {
     pub node: Node,
+    /// The questions of its workers that have no answer yet.
+    pub questions: mpsc::Receiver<Question>,
     number: u8,
     windows: Windows,
 }
@@ -30,18 +35,17 @@ pub fn link(number: u8) -> SocketAddr {
 /// A node in the view of the cluster, with the text of its link.
 pub fn member(number: u8, link: Option<String>) -> Member {
     let mut info = NodeInfo::new(format!("10.0.0.{number}:7400"), "here".parse().unwrap());
-    // These nodes announce their clients, as those of earlier releases do.
-    info.capabilities.remove(Capability::Index);
     info.extras = link.map(|link| (LINK_INFO_KEY.to_owned(), link)).into_iter().collect();
     Member::new(run(number), ([10, 0, 0, number], 7401).into(), info)
 }
 
 impl Linked {
-    /// A node whose IPv4 address is open to clients only because it belongs to a node.
+    /// A node whose users have no limit, so that it asks no other before an allocation.
     pub fn new(number: u8, secrets: &[u8]) -> Self {
-        Self::with(number, secrets, |_| {})
+        Self::with(number, secrets, |settings| settings.config.user_allocations = usize::MAX)
     }
 
+    /// A node whose IPv4 address is open to clients only because it belongs to a node.
     pub fn with(number: u8, secrets: &[u8], change: impl FnOnce(&mut TurnSettings)) -> Self {
         let mut node = Node::with(|settings| {
             let v6 = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, number.into());
@@ -51,7 +55,9 @@ impl Linked {
             change(settings);
         });
         node.transactions = u128::from(number) << 16;
-        Self { node, number, windows: Windows::default() }
+        let (sender, questions) = mpsc::channel(queries::MAX_QUESTIONS);
+        node.shared.questions.set(sender).unwrap();
+        Self { node, questions, number, windows: Windows::default() }
     }
 
     pub fn info(&self) -> ServerInfo {
@@ -104,7 +110,7 @@ impl Nodes {
     pub fn with(count: u8, change: impl Fn(&mut TurnSettings)) -> Self {
         let mut nodes = Self((1..=count).map(|number| Linked::with(number, &[7], &change)).collect());
         nodes.gossip();
-        // Then the nodes know each other's clients.
+        // Then the nodes trust a look-up that finds nothing.
         nodes.pass(10);
         nodes
     }
@@ -114,19 +120,41 @@ impl Nodes {
         self.0.iter_mut().for_each(|node| node.set_view(members.clone()));
     }
 
-    /// Delivers the announcements of all nodes.
-    pub fn exchange(&self) {
-        for (from, to) in self.0.iter().flat_map(|from| self.0.iter().map(move |to| (from, to))) {
-            while let Some(message) = from.node.shared.own_clients.next_message(&run(to.number)) {
-                assert!(to.node.shared.remote_clients.apply(&run(from.number), &message));
-            }
+    /// Has the other nodes answer the questions of one, and returns what leaves the cluster because of it. A node that
+    /// is gone, but still in the view, is silent.
+    pub fn exchange(&mut self, at: usize) -> Vec<Output> {
+        let mut left = Vec::new();
+        while let Ok(question) = self.0[at].questions.try_recv() {
+            let reply = |asked: &NodeRun| {
+                let Node { shared, now, .. } = &self.0.iter().find(|other| run(other.number) == *asked)?.node;
+                Some(queries::answer(shared, &queries::query(question), now.monotonic))
+            };
+            let Node { shared, now, .. } = &self.0[at].node;
+            let replies = shared.nodes.load().turn_nodes.iter().map(|asked| (asked.clone(), reply(asked))).collect();
+            let answer = queries::combine(question, replies, now.monotonic);
+            left.extend(self.resume(at, question, answer));
         }
+        left
+    }
+
+    /// Gives a node the answer to a question, and returns what leaves the cluster because of it.
+    pub fn resume(&mut self, at: usize, question: Question, answer: Answer) -> Vec<Output> {
+        let node = &mut self.0[at].node;
+        node.workers[question.worker].resume(question, answer, node.now, &mut node.sockets);
+        let sent = std::mem::take(&mut node.sockets.sent);
+        self.deliver(at, sent)
     }
 
     /// Delivers a datagram of a client to a node, and all datagrams that the nodes send each other because of it.
-    pub fn send(&mut self, at: usize, user: &User, datagram: &[u8]) -> Vec<Output> {
+    /// Look-ups stay open.
+    pub fn receive(&mut self, at: usize, user: &User, datagram: &[u8]) -> Vec<Output> {
         let sent = self.0[at].node.receive(user, datagram);
         self.deliver(at, sent)
+    }
+
+    /// Like [`Nodes::receive`], but the look-ups of the node are answered.
+    pub fn send(&mut self, at: usize, user: &User, datagram: &[u8]) -> Vec<Output> {
+        [self.receive(at, user, datagram), self.exchange(at)].concat()
     }
 
     pub fn deliver(&mut self, from: usize, sent: Vec<Sent>) -> Vec<Output> {
@@ -162,6 +190,12 @@ impl Nodes {
         assert!(left.is_empty() && (from, client) == (at, user.client), "{left:?}");
         assert!(response.message().validate_integrity_with_key(&user.key).is_ok());
         response
+    }
+
+    pub fn allocate(&mut self, at: usize, user: &User) -> SocketAddr {
+        let response = self.ask(at, user, ALLOCATE, &[UDP]);
+        assert_eq!(response.error(), None);
+        response.relayed()[0]
     }
 
     /// The nodes that send data for a client which a peer has sent to the relayed address at node `at`.

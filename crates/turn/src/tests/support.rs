@@ -15,7 +15,7 @@ use crate::shared::Shared;
 use crate::{Client, Family, Io, Now, PeerFilter, Server, TurnSettings};
 use waystation_config::{Config, Secret, TurnServerConfig};
 use waystation_domain::clock::Millis;
-use waystation_domain::ids::{Generation, NodeRun};
+use waystation_domain::ids::NodeRun;
 use waystation_observe::metrics::Metrics;
 use waystation_security::proxies::TrustedProxies;
 use waystation_security::proxy_protocol::Policy;
@@ -200,9 +200,7 @@ impl Node {
             let free: Vec<_> = std::iter::from_fn(|| ports.take()).collect();
             assert_eq!(free.len(), self.shared.settings.config.ports.len());
         }
-        let newcomer = NodeRun { node: "newcomer".parse().unwrap(), generation: Generation(1) };
-        self.shared.own_clients.follow(std::slice::from_ref(&newcomer));
-        assert!(self.shared.own_clients.next_message(&newcomer).unwrap().added.is_empty());
+        assert!(self.shared.own_clients.is_empty());
     }
 }
 
