@@ -67,8 +67,6 @@ enum Outlook {
 #[derive(Clone)]
 pub struct Dialer {
     relay: Arc<Relay>,
-    /// A feature without which a node is of no use.
-    required: Option<&'static str>,
     pub(super) identity: Arc<Identity>,
     pub(super) observer: Arc<dyn Observer>,
     /// The index of the node that is in use, or that is tried next.
@@ -94,7 +92,6 @@ impl Dialer {
             busy: vec![None; relay.urls.len()],
             line_busy_at: BusyAt::new(Instant::now()),
             relay: relay.into(),
-            required: None,
             identity: identity.into(),
             observer,
             current: 0,
@@ -105,9 +102,9 @@ impl Dialer {
         }
     }
 
-    /// Returns a dialer for another connection, which passes over the nodes that lack a feature.
-    pub(super) fn requiring(&self, feature: &'static str) -> Self {
-        Self { required: Some(feature), failing_since: None, ..self.clone() }
+    /// Returns a dialer for another connection, whose time for retries has not begun.
+    pub(super) fn for_another_connection(&self) -> Self {
+        Self { failing_since: None, ..self.clone() }
     }
 
     /// Returns the number of nodes that the client knows.
@@ -201,9 +198,7 @@ impl Dialer {
         if let Err(ClientError::Busy { status, retry_after }) = session {
             self.busy[self.current] = Some((status, Instant::now() + retry_after));
         }
-        let session = session?;
-        let is_useful = self.required.is_none_or(|feature| session.terms.offers(feature));
-        is_useful.then_some(session).ok_or_else(|| ClientError::Denied(reasons::OUTDATED_NODE.to_owned()))
+        session
     }
 
     /// Turns to the next node. Returns the index of the node that has failed, and a description of the failure.

@@ -19,9 +19,8 @@ pub struct GaveUp(pub(super) Vec<String>);
 
 /// Why a request about an attachment has failed.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum TransferError {
-    /// No node that has attachments can be reached.
+    /// No node can be reached.
     #[error(transparent)]
     GaveUp(#[from] GaveUp),
     /// The relay has refused the request.

@@ -52,7 +52,6 @@ pub enum Event {
 
 /// The senders whose messages an inbox takes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Wanted {
     /// All but these.
     AllBut(Vec<ClientId>),

@@ -28,7 +28,7 @@ use waystation_crypto::identity::{ClientId, KeyError};
 use waystation_platform::time;
 use waystation_wire::blob::{Kind, MessageId, Sealer};
 use waystation_wire::vauchi::handshake::Handshake;
-use waystation_wire::vauchi::reply::{Refusal, Reply, Terms};
+use waystation_wire::vauchi::reply::{Refusal, Reply};
 
 pub use pointers::Announcement;
 
@@ -283,9 +283,6 @@ impl Outbox {
         };
         // While the answers to several queries come in, the chunk waits, so that its recipients share one frame.
         let mut is_collecting = false;
-        if what.expires_at.is_some() && !session.terms.offers("ttl") {
-            upload.fail_all("the node is too old for messages with a lifetime");
-        }
         while !upload.is_over() {
             let now = Instant::now();
             if what.expires_at.is_some_and(|expires_at| expires_at <= now) {
@@ -311,7 +308,7 @@ impl Outbox {
             tokio::select! {
                 reply = session.next() => if let Reply::Answer { message_id, refusal } = reply? {
                     let was_query = upload.oldest_frame().is_some_and(|frame| frame.is_query);
-                    self.answered(upload, what, &message_id, refusal, &session.terms, advice)?;
+                    self.answered(upload, what, &message_id, refusal, advice)?;
                     is_collecting = was_query && upload.oldest_frame().is_some_and(|frame| frame.is_query);
                     self.dialer.observer.progress(upload.stored_bytes() as u64, Some(what.data.size() as u64));
                 },
@@ -328,7 +325,6 @@ impl Outbox {
         what: &Contents<'_>,
         message_id: &str,
         refusal: Option<Refusal>,
-        terms: &Terms,
         advice: &str,
     ) -> Result<(), ClientError> {
         let Some(frame) = upload.oldest_frame() else { return Ok(()) };
@@ -351,17 +347,17 @@ impl Outbox {
         // A frame for a group can be refused as a whole, and a frame that the node cannot read has an empty id.
         let is_for_frame = message_id.is_empty() || message_id == what.frame_id(frame);
         let copies = if is_for_frame { frame.recipients.len() } else { usize::from(is_for_copy) };
-        (0..copies).for_each(|_| self.refused(upload, &refusal, terms, advice));
+        (0..copies).for_each(|_| self.refused(upload, &refusal, advice));
         Ok(())
     }
 
     /// Schedules the retry of the oldest copy, or gives up on its recipient.
-    fn refused(&mut self, upload: &mut Upload, refusal: &Refusal, terms: &Terms, advice: &str) {
+    fn refused(&mut self, upload: &mut Upload, refusal: &Refusal, advice: &str) {
         let (Refusal { reason, retry_after }, now) = (refusal, Instant::now());
         let Some((index, refused_for)) = upload.refused(*retry_after, now) else { return };
         let is_full = is_full(reason);
         let cause = explain(reason) + if is_full { advice } else { "" };
-        if is_full && terms.offers("room") {
+        if is_full {
             upload.ask_first(index);
         }
         let recipient = &mut self.recipients[index];

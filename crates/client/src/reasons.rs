@@ -1,6 +1,6 @@
 //! Explains the reasons that a relay gives for a refusal. `docs/mailbox-protocol.md` and `docs/errors.md` list them.
 
-/// The client's own reason for a node that lacks a feature, such as the extensions `answers` and `raw`.
+/// The client's own reason for a node that lacks a feature on which the client relies.
 pub(super) const OUTDATED_NODE: &str = "outdated_node";
 
 /// Returns the meaning of a reason, followed by the reason itself, for which the manual can be searched.
@@ -24,7 +24,7 @@ pub fn explain(reason: &str) -> String {
         "not_owner" => "the mailbox belongs to another key",
         "clock_skew" => "this machine's clock is over a minute off the relay's",
         "noise_required" => "the relay requires Noise: append # and the key from its /pubkey to the URL",
-        OUTDATED_NODE => "the relay is too old for this client",
+        OUTDATED_NODE => "the node is too old for this client: ask its operator to upgrade it to 0.5.0 or later",
         _ => "the relay refuses",
     };
     format!("{meaning} ({reason})")

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::assembly::Message;
 use super::error::ClientError;
-use super::reasons::{OUTDATED_NODE, explain};
+use super::reasons::explain;
 use super::session::Session;
 use super::upload::Cut;
 use waystation_crypto::identity::{ClientId, Identity};
@@ -27,7 +27,6 @@ const REQUEST_ID: &str = "request";
 
 /// Something that a recipient asks of the relay.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Request {
     /// Sends a message. [`Request::reply`] makes one.
     Send {
@@ -142,7 +141,6 @@ fn frame(
             let update = EncryptedUpdate { recipient_id: to.to_string().into(), ciphertext, ..Default::default() };
             return Ok((frame_id, end, ClientPayload::EncryptedUpdate(update)));
         }
-        _ if !terms.offers("refuse") => return Err(explain(OUTDATED_NODE)),
         Request::Refuse(blob, from) => ClientPayload::RefuseSender(RefuseSender {
             blob_id: blob.to_string().into(),
             sender_id: from.map(|from| from.to_string().into()),

@@ -26,6 +26,10 @@ use waystation_wire::vauchi::payload::{ClientPayload, Ping};
 use waystation_wire::vauchi::proof::Proof;
 use waystation_wire::vauchi::reply::{Reply, Terms};
 
+/// The newest feature that the client relies on. Every node has it since 0.5.0, whatever its settings, and
+/// then also has all the others.
+const REQUIRED_FEATURE: &str = "catch_up";
+
 /// Interval between heartbeats, unless the relay's idle timeout needs a shorter one.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -48,7 +52,7 @@ const CODES_WITH_REASON: [u16; 5] = [1013, 4400, 4401, 4403, 4429];
 #[derive(Debug)]
 pub(super) struct Session {
     client: MailboxClient,
-    /// The features and limits of the node.
+    /// The limits of the node.
     pub(super) terms: Terms,
     /// The time that a request and its answer took during the handshake, which has two of each.
     pub(super) round_trip: Duration,
@@ -136,8 +140,7 @@ impl Session {
         drop(timeout(CLOSE_TIMEOUT, self.client.close()).await);
     }
 
-    /// Asks for a challenge and responds to it. A node that knows no challenges accepts the first proof. Each
-    /// answer has its own timeout, because an overloaded node delays each.
+    /// Asks for a challenge and responds to it. Each answer has its own timeout, since overload delays each.
     async fn shake_hands(&mut self, identity: &Identity, wishes: Handshake<'_>) -> Result<Terms, ClientError> {
         let key = identity.signing_key();
         let client_id = identity.id().to_string().into();
@@ -152,7 +155,7 @@ impl Session {
             reply = in_time(OPEN_TIMEOUT, self.read()).await?;
         }
         match reply {
-            Reply::Welcome(terms) if terms.offers("answers") && terms.offers("raw") => Ok(terms),
+            Reply::Welcome(terms) if terms.offers(REQUIRED_FEATURE) => Ok(terms),
             Reply::Welcome(_) => Err(ClientError::Denied(OUTDATED_NODE.to_owned())),
             Reply::Answer { refusal: Some(refusal), .. } => Err(ClientError::Denied(refusal.reason)),
             _ => Err(ClientError::Protocol),

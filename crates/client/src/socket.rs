@@ -50,7 +50,6 @@ impl ConnectOptions {
 
 /// Everything beyond the URL that a client needs to get into a relay.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Access {
     /// The certificate authorities and the proxy for `wss://` URLs.
     pub outbound: Outbound,

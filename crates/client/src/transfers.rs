@@ -33,9 +33,6 @@ pub struct Transfers {
     shared: watch::Sender<Shared>,
     turns: Arc<Mutex<()>>,
     stop: Arc<DropGuard>,
-    /// The number of the connection on which this clone has stored an upload's first chunk. While that connection
-    /// lasts, its node has all of them.
-    begun_on: Option<u64>,
 }
 
 /// The right to send the requests for chunks, which transfers get in the order in which they have asked for it.
@@ -67,14 +64,14 @@ impl Transfers {
     /// Uses the relay and the key of `dialer`, and connects at the first request.
     #[must_use]
     pub fn new(dialer: &Dialer) -> Self {
-        let (dialer, (terms, window)) = (dialer.requiring("attachments"), Default::default());
+        let (dialer, (terms, window)) = (dialer.for_another_connection(), Default::default());
         let shared = watch::Sender::new(Shared { dialer, terms, connections: 0, window, reserved: 0 });
         let ((requests, received), stop) = (mpsc::unbounded_channel(), CancellationToken::new());
         tokio::spawn(Pipeline::new(shared.clone()).run(received, stop.clone()));
-        Self { requests, shared, turns: Arc::default(), stop: stop.drop_guard().into(), begun_on: None }
+        Self { requests, shared, turns: Arc::default(), stop: stop.drop_guard().into() }
     }
 
-    /// Returns a dialer that knows a node that has attachments.
+    /// Returns a dialer that knows the node of the latest connection.
     #[must_use]
     pub fn dialer(&self) -> Dialer {
         self.shared.borrow().dialer.clone()
@@ -101,7 +98,7 @@ impl Transfers {
 
     /// Stores sealed chunks, each with its index, until their channel closes. `on_stored` is called for each in order.
     pub async fn store(
-        &mut self,
+        &self,
         id: AttachmentId,
         mut chunks: mpsc::Receiver<(u32, Vec<u8>)>,
         mut turn: Option<Turn>,
@@ -109,7 +106,6 @@ impl Transfers {
         mut on_stored: impl FnMut(),
     ) -> Result<(), TransferError> {
         let (mut is_open, mut asked, patience) = (true, VecDeque::new(), self.retry_for());
-        self.begun_on = None;
         while is_open || !asked.is_empty() {
             tokio::select! {
                 biased;
@@ -120,7 +116,6 @@ impl Transfers {
                         drop(turn.take());
                         continue;
                     };
-                    self.begun_on = self.begun_on.or((index == 0).then(|| self.shared.borrow().connections));
                     let (bytes, ttl_secs, ciphertext) = (chunk.len(), ttl_secs(expires_at), chunk.into());
                     let store = AttachmentStore { attachment_id: id.0, index: index.into(), ttl_secs, ciphertext };
                     asked.push_back(self.request_chunk(ClientPayload::AttachmentStore(store), bytes, patience));
@@ -141,7 +136,10 @@ impl Transfers {
     ) -> Result<(), TransferError> {
         let (began, retry_for) = (Instant::now(), self.retry_for());
         loop {
-            match self.try_finish(file, recipients, expires_at, patience.min(retry_for)).await {
+            let (recipient_ids, chunks) = (recipients.iter().map(|to| to.0).collect(), Some(file.chunks().into()));
+            let finish =
+                AttachmentFinish { attachment_id: file.id.0, recipient_ids, chunks, ttl_secs: ttl_secs(expires_at) };
+            match self.ask(ClientPayload::AttachmentFinish(finish), patience.min(retry_for)).await {
                 Err(TransferError::Refused { reason, .. }) if reason == "not_found" || reason == "unavailable" => {
                     return Err(TransferError::Incomplete);
                 }
@@ -150,26 +148,6 @@ impl Transfers {
                 ended => return ended,
             }
         }
-    }
-
-    async fn try_finish(
-        &self,
-        file: &Pointer,
-        recipients: &[ClientId],
-        expires_at: Option<Instant>,
-        patience: Duration,
-    ) -> Result<(), TransferError> {
-        let (recipient_ids, chunks) = (recipients.iter().map(|to| to.0).collect(), Some(file.chunks().into()));
-        let finish =
-            AttachmentFinish { attachment_id: file.id.0, recipient_ids, chunks, ttl_secs: ttl_secs(expires_at) };
-        self.ask(ClientPayload::AttachmentFinish(finish), patience).await?;
-        // A node without this feature does not count the chunks. If others may have some, only fetching proves them.
-        let is_proven = |shared: &Shared| shared.terms.offers("catch_up") || self.begun_on == Some(shared.connections);
-        if !is_proven(&self.shared.borrow()) {
-            let mut download = self.download(self.own_id(), file, 0..file.chunks(), [patience; 2]);
-            while download.next().await?.is_some() {}
-        }
-        Ok(())
     }
 
     /// Fails unless the relay has the first chunk of one of this client's attachments.

@@ -49,7 +49,7 @@ impl Cut {
         let frame_bytes = terms.blob_bytes.unwrap_or(usize::MAX).saturating_sub(SPARE_BYTES);
         let shared_bytes = MAX_CHUNK_BYTES.min(frame_bytes / 4 * 3);
         let copies_per_frame = MAX_RECIPIENTS.min((frame_bytes - shared_bytes) / COPY_BYTES);
-        if recipients > 1 && copies_per_frame > 1 && terms.offers("multicast") {
+        if recipients > 1 && copies_per_frame > 1 {
             return Self { chunk_bytes: shared_bytes, copies_per_frame };
         }
         Self { chunk_bytes: frame_bytes.saturating_sub(OVERHEAD_BYTES).clamp(1, MAX_CHUNK_BYTES), copies_per_frame: 1 }
@@ -208,9 +208,8 @@ impl Upload {
         self.transfers[recipient].must_ask = true;
     }
 
-    /// Takes back all unanswered frames, after the connection has ended. The next node may not know queries.
+    /// Takes back all unanswered frames, after the connection has ended.
     pub(super) fn disconnected(&mut self) {
-        self.transfers.iter_mut().for_each(|transfer| transfer.must_ask = false);
         while let Some((recipient, range)) = self.take_oldest_copy() {
             self.transfers[recipient].put_back(range);
         }

@@ -246,8 +246,7 @@ impl Attacher {
         if upload.progress.stored == ANNOUNCED {
             return Ok(());
         }
-        let mut transfers = self.transfers.clone();
-        let (chunk_bytes, limit) = transfers.limits().await?;
+        let (chunk_bytes, limit) = self.transfers.limits().await?;
         check_size(upload.size.unwrap_or(0), limit)?;
         if upload.progress.chunk_bytes == 0 {
             upload.progress.chunk_bytes = chunk_bytes;
@@ -261,10 +260,10 @@ impl Attacher {
             upload.save();
             self.status.progress(u64::from(upload.progress.stored) * u64::from(start.chunk_bytes), upload.size);
         };
-        transfers.store(id, chunks, turn, expires_at, on_stored).await?;
+        self.transfers.store(id, chunks, turn, expires_at, on_stored).await?;
         upload.size = Some(reader.await??);
         let patience = if may_restart { began.elapsed().max(NODE_PATIENCE) } else { Duration::MAX };
-        Ok(transfers.finish(&self.pointer(upload)?, &upload.recipients, expires_at, patience).await?)
+        Ok(self.transfers.finish(&self.pointer(upload)?, &upload.recipients, expires_at, patience).await?)
     }
 
     fn pointer(&self, Upload { progress, size, name, .. }: &Upload) -> anyhow::Result<Pointer> {

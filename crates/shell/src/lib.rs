@@ -52,7 +52,6 @@ use process::{Failure, print_line};
 
 /// The commands. `--help` prints the doc comments of the variants.
 #[derive(Debug, Subcommand)]
-#[non_exhaustive]
 pub enum Command {
     /// Print the id of a key, to which others can send messages. The key is created if its file does not exist.
     Id(KeyArgs),

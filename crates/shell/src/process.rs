@@ -22,7 +22,6 @@ const THREADS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a command failed. Each variant has its exit code.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Failure {
     /// The command could not do its work.
     #[error("{}", with_causes(.0.as_ref()))]

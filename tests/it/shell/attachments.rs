@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use super::output::on_terminal;
 use super::{Shell, json_lines};
 use crate::support::process::Process;
-use crate::support::release::{is_release_before, released};
+use crate::support::release::released;
 
 const SEND: &str = "waystation send --key alice.key";
 const RECEIVE: &str = "waystation receive --key bob.key";
@@ -119,19 +119,11 @@ async fn a_file_that_is_too_large_or_reaches_nobody_leaves_nothing() {
 
 #[tokio::test]
 #[ignore = "needs the last release"]
-async fn the_last_release_carries_and_reads_an_attachment_or_leaves_it_to_this_version() {
-    let ((node, shell), old) = (Shell::at_new_node(&[]).await, Process::start_binary(&released(), &[]).await);
-    let attach = format!("echo file | {SEND} --attach - $BOB --url ws://{}", old.public);
-    let receive = format!("{} receive --key bob.key", released());
-    if is_release_before([0, 4, 0]) {
-        shell.fails(&attach, 1, "too old").await;
-        shell.succeeds(&format!("{attach},ws://{}", node.public)).await;
-        shell.send_to_bob("text").await;
-        assert_eq!(shell.succeeds(&receive).await, "text\n");
-    } else {
-        shell.succeeds(&attach).await;
-        assert_eq!(shell.succeeds(&format!("{receive} --url ws://{}", old.public)).await, "file\n");
-        shell.succeeds(&format!("echo file | {} send --key alice.key --attach - $BOB", released())).await;
-    }
+async fn the_last_release_and_this_version_carry_and_read_each_others_attachments() {
+    let ((_node, shell), old) = (Shell::at_new_node(&[]).await, Process::start_binary(&released(), &[]).await);
+    let at_old = format!("--url ws://{}", old.public);
+    shell.succeeds(&format!("echo file | {SEND} --attach - $BOB {at_old}")).await;
+    assert_eq!(shell.succeeds(&format!("{} receive --key bob.key {at_old}", released())).await, "file\n");
+    shell.succeeds(&format!("echo file | {} send --key alice.key --attach - $BOB", released())).await;
     assert_eq!(shell.bobs_mail().await, "file\n");
 }

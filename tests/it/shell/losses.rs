@@ -6,8 +6,7 @@ use rustix::process::{Signal, kill_process};
 use tokio::process::Child;
 
 use super::{Shell, ended};
-use crate::support::process::{Process, pid};
-use crate::support::release::released;
+use crate::support::process::pid;
 use crate::support::tcp_proxy::TcpProxy;
 use crate::support::{TestNode, until};
 
@@ -88,26 +87,6 @@ async fn a_later_run_announces_no_finished_upload_that_has_been_lost() {
     ended(sender).await;
     proxy.move_to(node.public);
     shell.fails(&send, 0, "starts over").await;
-    assert!(shell.run(RECEIVE).await.stdout == photo);
-}
-
-#[tokio::test]
-#[ignore = "needs the last release"]
-async fn a_file_starts_over_at_a_node_that_does_not_count_its_chunks() {
-    let (first, old) = (TestNode::start(&[]).await, Process::start_binary(&released(), &[]).await);
-    let (shell, proxy) = (Shell::new(old.public).await, TcpProxy::start(&[old.public]).await);
-    // The old node gets the first chunk and the end, and another node gets the second chunk. A connection carries its
-    // second chunk only when its first has been confirmed, so the sender repeats neither of these two.
-    let photo = shell.random_file("photo", 2_000_000);
-    proxy.stall_after(300_000);
-    let sender = shell.start(&format!("{SEND} --attach photo --url ws://{}", proxy.address));
-    until("the upload stalls", || proxy.has_stalled()).await;
-    proxy.move_to(first.public);
-    proxy.stall_after(600_000);
-    until("two chunks have gone astray", || first.count_blobs() == 2).await;
-    go_on_at(&proxy, old.public);
-    let sent = ended(sender).await;
-    assert!(sent.code == Some(0) && sent.stderr.contains("starts over"), "{}", sent.stderr);
     assert!(shell.run(RECEIVE).await.stdout == photo);
 }
 

@@ -13,8 +13,6 @@ use tokio_tungstenite::{accept_async, connect_async};
 use super::{Shell, interrupted, json_lines};
 use crate::support::mailbox::prefixed;
 use crate::support::node::TestNode;
-use crate::support::process::Process;
-use crate::support::release::released;
 use crate::support::{in_time, post, until};
 
 #[tokio::test]
@@ -117,13 +115,13 @@ async fn a_node_that_is_down_is_not_taken_for_an_empty_mailbox() {
     assert_eq!(received.stdout, b"near\n");
 }
 
-/// Starts a proxy through which the node offers only the extensions that 0.2.1 had, and returns its address.
-async fn with_first_features(node: SocketAddr) -> SocketAddr {
-    fn hide_features(message: Message) -> Message {
+/// Starts a proxy through which the node lacks the feature `catch_up`, and returns its address.
+async fn outdated(node: SocketAddr) -> SocketAddr {
+    fn hide_feature(message: Message) -> Message {
         let Message::Binary(frame) = &message else { return message };
         let mut header: Value = serde_json::from_slice(&frame[4..]).unwrap_or_default();
         let Some(features) = header.pointer_mut("/payload/features") else { return message };
-        *features = json!(["answers", "raw"]);
+        features.as_array_mut().unwrap().retain(|feature| feature != "catch_up");
         Message::binary(prefixed(&header.to_string()))
     }
 
@@ -134,22 +132,22 @@ async fn with_first_features(node: SocketAddr) -> SocketAddr {
             let (to_client, from_client) = accept_async(client).await.unwrap().split();
             let (to_node, from_node) = connect_async(format!("ws://{node}")).await.unwrap().0.split();
             tokio::spawn(from_client.forward(to_node));
-            tokio::spawn(from_node.map_ok(hide_features).forward(to_client));
+            tokio::spawn(from_node.map_ok(hide_feature).forward(to_client));
         }
     });
     address
 }
 
 #[tokio::test]
-#[ignore = "needs the last release"]
-async fn an_older_node_carries_files_for_several_recipients_but_refuses_a_lifetime() {
-    let node = Process::start_binary(&released(), &[]).await;
-    let shell = Shell::new(with_first_features(node.public).await).await;
-    let (photo, carol) = (shell.random_file("photo", 1_500_000), shell.id("carol").await);
-    shell.succeeds(&format!("waystation send --key alice.key --file photo $BOB {carol}")).await;
-    shell.fails("waystation send --key alice.key --ttl 1h $BOB", 1, "too old").await;
-    for key in ["bob.key", "carol.key"] {
-        assert!(shell.run(&format!("waystation receive --key {key}")).await.stdout == photo);
+async fn an_outdated_node_is_passed_over_and_is_not_waited_for() {
+    let (node, mut shell) = Shell::at_new_node(&[]).await;
+    let old = outdated(node.public).await;
+    shell.set("WAYSTATION_URL", &format!("ws://{old}"));
+    for command in ["send $BOB", "send --attach - $BOB", "receive", "receive --follow"] {
+        let line = format!("echo text | waystation {command} --key bob.key --retry-for 1h");
+        shell.fails(&line, 1, "upgrade it to 0.5.0 or later (outdated_node)").await;
     }
-    assert_eq!(shell.bobs_mail().await, "");
+    shell.set("WAYSTATION_URL", &format!("ws://{old},ws://{}", node.public));
+    shell.send_to_bob("text").await;
+    assert_eq!(shell.bobs_mail().await, "text\n");
 }

@@ -66,7 +66,7 @@ impl Outbox {
             && self.recipients.iter().all(|to| to.failed.is_none())
             && chain.iter().all(|pointer| pointer.expires_at.is_none_or(|at| at > now));
         // The connection is kept only if all its frames are answered.
-        let mut session = self.session.take_if(|it| is_smooth && chain.len() > 1 && it.terms.offers("chain"))?;
+        let mut session = self.session.take_if(|_| is_smooth && chain.len() > 1)?;
         let (mut uploads, mut place) = (Vec::new(), Chain::Start);
         for pointer in chain {
             let mut upload = self.begin(pointer);
