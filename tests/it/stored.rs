@@ -1,12 +1,15 @@
 //! A data directory or a database that a released version wrote opens whole, and the directory moves whole into a
 //! database: see `tests/stored/README.md`.
 
+mod divided_bindings; // three nodes that each have only some key bindings
 mod features; // attachments, refusals, released names, erasures, admissions and archives
+mod moved_blobs; // two nodes between which blobs have moved, and a refusal and a block of addresses
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use futures::future::join_all;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::task::block_in_place;
@@ -19,6 +22,7 @@ use waystation::store::{Mailboxes, Moment, RocksStore};
 
 use crate::postgres::database::Database;
 use crate::support::admin::admin;
+use crate::support::cluster::all_meet;
 use crate::support::mailbox::{proof_by, with};
 use crate::support::postgres::Server;
 use crate::support::vault::registration_by;
@@ -222,6 +226,24 @@ async fn start(data: &Path, backend: &[(&str, &str)]) -> TestNode {
     TestNode::named("released-node", "released", "", &[&on_disk(data)[..], &[FOR_EVER], backend].concat()).await
 }
 
+/// Unpacks the data directories of the nodes with these ids.
+fn unpack_nodes<'a>(folder: &Path, ids: &[&'a str]) -> Vec<(&'a str, TempDir)> {
+    ids.iter().map(|id| (*id, unpack(&folder.join(format!("{id}.tar.gz"))))).collect()
+}
+
+/// Starts a node on each of these directories, and waits only until they all see each other, as an operator would.
+async fn start_cluster(copies: &[(&str, TempDir)]) -> Vec<TestNode> {
+    let start = async |(id, copy): &(&str, TempDir), seed: &str| {
+        let data = copy.path().join("data");
+        TestNode::named(id, "released", seed, &[&on_disk(&data)[..], &[FOR_EVER]].concat()).await
+    };
+    let mut nodes = vec![start(&copies[0], "").await];
+    let seed = nodes[0].gossip().to_string();
+    nodes.extend(join_all(copies[1..].iter().map(|copy| start(copy, &seed))).await);
+    all_meet(&nodes).await;
+    nodes
+}
+
 /// The folders in `tests/stored` that have this file.
 pub fn folders_with(file: &str) -> Vec<PathBuf> {
     let entries = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stored").read_dir().unwrap();
@@ -253,6 +275,10 @@ fn blob(number: u64, size: u64) -> Vec<u8> {
 
 fn key(seed: &Value) -> SigningKey {
     SigningKey::from_seed(&hex::decode(text(seed)).unwrap().try_into().unwrap()).unwrap()
+}
+
+fn integer<T: TryFrom<u64, Error: std::fmt::Debug>>(value: &Value) -> T {
+    value.as_u64().unwrap().try_into().unwrap()
 }
 
 fn text(value: &Value) -> &str {

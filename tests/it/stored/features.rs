@@ -1,5 +1,5 @@
 //! An attachment, a refusal, a released name, an erasure and a peer's admission that a release wrote still hold.
-//! `tests/stored/write.py` makes these samples.
+//! `tests/stored/features.py` makes these samples.
 
 use std::fs;
 use std::path::Path;
