@@ -48,7 +48,8 @@ if [ -n "${SOURCE_URL:-}" ]; then
 fi
 cp deploy/systemd/waystation.service "$work/source/debian/"
 cp "$BINARY" "$work/source/waystation"
-cp CHANGELOG.md "$work/source/"
+# Under its own name, debhelper would install it in place of the package's changelog, which has Debian's format.
+cp CHANGELOG.md "$work/source/NEWS"
 changelog >"$work/source/debian/changelog"
 scripts/notices.sh "$work/source/NOTICES"
 "$BINARY" settings | awk -f deploy/debian/settings.awk >"$work/source/waystation.toml"

@@ -116,7 +116,7 @@ for system in linux macos; do
 done
 check "the Debian package has the version" prints "${version/-/\~}" dpkg-deb --field "$package" Version
 check "the Debian package names the repository" prints "$SERVER/$REPOSITORY" dpkg-deb --field "$package" Homepage
-check "the Debian package has the changelog" prints /CHANGELOG.md dpkg-deb --contents "$package"
+check "the Debian package has the changelog" prints /NEWS.gz dpkg-deb --contents "$package"
 check "the image is pushed" scripts/release.sh image
 
 check "half a release is refused" is_refused "linux-$other.tar.gz" scripts/release.sh publish
