@@ -17,19 +17,11 @@ pub(super) fn networks(text: &str) -> Option<Vec<IpNet>> {
     Some(ranges(text)?.into_iter().flat_map(|range| range.to_canonical().networks()).collect())
 }
 
-/// Parses a list of TURN peers into its networks, and the ranges that are none. A range stays whole, because the
-/// narrowest entry wins.
-pub(super) fn peers(text: &str) -> Option<(Vec<IpNet>, Vec<AddressRange>)> {
-    let (mut networks, mut others) = (Vec::new(), Vec::new());
-    for range in ranges(text)? {
-        // Guides for coturn deny this block to close the mapped spelling. In IPv4 it would close the whole internet.
-        let range = if range == AddressRange::ALL_MAPPED { range } else { range.to_canonical() };
-        match range.networks()[..] {
-            [network] => networks.push(network),
-            _ => others.push(range),
-        }
-    }
-    Some((networks, others))
+/// Parses a list of TURN peers. A range stays whole, because the narrowest entry wins.
+pub(super) fn peers(text: &str) -> Option<Vec<AddressRange>> {
+    // Guides for coturn deny this block to close the mapped spelling. In IPv4 it would close the whole internet.
+    let canonical = |range: AddressRange| if range == AddressRange::ALL_MAPPED { range } else { range.to_canonical() };
+    Some(ranges(text)?.into_iter().map(canonical).collect())
 }
 
 /// Names the first invalid entry of a list by its number, and by its text unless that may be a secret.
@@ -55,8 +47,9 @@ mod tests {
         let config = Config::from_pairs(LISTS.map(|name| (name, list))).unwrap();
         let server = config.turn.server.unwrap();
         let expected = ["10.20.0.0/16", "192.168.0.0/16", "127.0.0.1/32"].map(|text| text.parse::<IpNet>().unwrap());
-        for networks in [config.trusted_proxies, server.allowed_peers, server.denied_peers] {
-            assert_eq!(networks, expected);
+        assert_eq!(config.trusted_proxies, expected);
+        for peers in [server.allowed_peers, server.denied_peers] {
+            assert_eq!(peers, expected.map(AddressRange::from));
         }
     }
 
@@ -73,8 +66,7 @@ mod tests {
 
     #[test]
     fn a_range_of_peers_stays_whole_and_the_mapped_block_stays_ipv6() {
-        let (networks, ranges) = peers("::ffff:0.0.0.0-::ffff:255.255.255.255,10.0.0.1-10.0.0.50").unwrap();
-        assert_eq!(networks, ["::ffff:0:0/96".parse::<IpNet>().unwrap()]);
-        assert_eq!(ranges.iter().map(AddressRange::width).collect::<Vec<_>>(), [49]);
+        let ranges = peers("::ffff:0.0.0.0-::ffff:255.255.255.255,10.0.0.1-10.0.0.50").unwrap();
+        assert_eq!((ranges.len(), ranges[0], ranges[1].width()), (2, AddressRange::ALL_MAPPED, 49));
     }
 }

@@ -5,7 +5,6 @@ use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use ipnet::IpNet;
 use rustls::ServerConfig;
 
 use super::error::ConfigError;
@@ -166,8 +165,8 @@ pub(super) fn public_ips(values: &Values) -> Result<PublicIps, ConfigError> {
     Ok(values.optional(&table::TURN_PUBLIC_IP, |text| PublicIps::parse(text, listen))?.unwrap_or_default())
 }
 
-/// Reads the networks of a list of peers, and its other ranges.
-pub(super) fn peers(values: &Values, list: &Setting) -> Result<(Vec<IpNet>, Vec<AddressRange>), ConfigError> {
+/// Reads a list of peers.
+pub(super) fn peers(values: &Values, list: &Setting) -> Result<Vec<AddressRange>, ConfigError> {
     Ok(values.optional(list, networks::peers)?.unwrap_or_default())
 }
 

@@ -6,8 +6,6 @@
 
 use std::net::IpAddr;
 
-use ipnet::IpNet;
-
 use waystation_config::TurnServerConfig;
 use waystation_domain::address::{canonical, is_global};
 use waystation_security::address_range::AddressRange;
@@ -28,13 +26,7 @@ impl PeerFilter {
     /// The filter of the operator's lists.
     #[must_use]
     pub fn new(config: &TurnServerConfig) -> Self {
-        let list = |networks: &[IpNet], ranges: &[AddressRange]| -> Vec<_> {
-            networks.iter().copied().map(AddressRange::from).chain(ranges.iter().copied()).collect()
-        };
-        Self {
-            allowed: list(&config.allowed_peers, &config.allowed_ranges),
-            denied: list(&config.denied_peers, &config.denied_ranges),
-        }
+        Self { allowed: config.allowed_peers.clone(), denied: config.denied_peers.clone() }
     }
 
     /// Whether a client may reach a peer at this address.

@@ -29,8 +29,8 @@ pub async fn may_start(config: &Config, server: &TurnServerConfig, error: &Serve
         || server.users.is_some()
         || server.secondary_secret.is_some()
         || server.listen.is_some()
-        || !(server.allowed_peers.is_empty() && server.allowed_ranges.is_empty())
-        || !(server.denied_peers.is_empty() && server.denied_ranges.is_empty());
+        || !server.allowed_peers.is_empty()
+        || !server.denied_peers.is_empty();
     let is_for_any_server =
         turn.secret.is_some() || turn.host.is_some() || [turn.udp_port, turn.tcp_port] != [DEFAULT_PORT; 2];
     match error {

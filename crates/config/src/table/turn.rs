@@ -4,7 +4,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
 
-use ipnet::IpNet;
 use rustls::ServerConfig;
 
 use super::kinds::{count, seconds};
@@ -50,14 +49,10 @@ settings! {
         users: Option<Reloaded<TurnUsers>> = users(values)?,
         /// The port for TLS with its certificate.
         tls: Option<(u16, Reloaded<ServerConfig>)> = tls(values)?,
-        /// Special networks that clients may reach.
-        allowed_peers: Vec<IpNet> = peers(values, &TURN_ALLOWED_PEERS)?.0,
-        /// The entries of the same list that are no networks.
-        allowed_ranges: Vec<AddressRange> = peers(values, &TURN_ALLOWED_PEERS)?.1,
-        /// Networks that clients may not reach.
-        denied_peers: Vec<IpNet> = peers(values, &TURN_DENIED_PEERS)?.0,
-        /// The entries of the same list that are no networks.
-        denied_ranges: Vec<AddressRange> = peers(values, &TURN_DENIED_PEERS)?.1,
+        /// Special addresses that clients may reach.
+        allowed_peers: Vec<AddressRange> = peers(values, &TURN_ALLOWED_PEERS)?,
+        /// Addresses that clients may not reach.
+        denied_peers: Vec<AddressRange> = peers(values, &TURN_DENIED_PEERS)?,
         /// The UDP address for the TURN servers of other nodes; port 0 picks a free port.
         link: SocketAddr = values.address(&TURN_LINK_ADDR)?,
     }
