@@ -11,7 +11,7 @@ use waystation::domain::ids::{ClusterId, Generation, NodeRun};
 use waystation::federation::proto::Batch;
 use waystation::federation::read_limits::Position;
 use waystation::security::proxies::TrustedProxies;
-use waystation::wire::gossip::{Accepts, MAX_PAYLOAD_BYTES, Reassembler, Sealer};
+use waystation::wire::gossip::{MAX_PAYLOAD_BYTES, Reassembler, Sealer};
 use waystation::wire::turn_link::{self, Kind, LinkKey, Opened};
 
 use super::ITERATIONS;
@@ -72,8 +72,7 @@ fn gossip_round_trip() {
             calls += 1;
             [calls; 12]
         };
-        let accepts = if *times < 128 { Accepts::ManyParts } else { Accepts::TwoParts };
-        let Ok(datagrams) = sealer.seal(&payload, accepts, nonce) else {
+        let Ok(datagrams) = sealer.seal(&payload, nonce) else {
             assert!(payload.len() > MAX_PAYLOAD_BYTES);
             return;
         };

@@ -12,7 +12,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 # These tests count frames between nodes, and a node that has to wait for the CPU causes further ones.
-ALONE=(cluster::growth:: mailbox::attached::a_blob{s_life,_is_attached} turn::frames::an_allocation)
+ALONE=(cluster::growth:: mailbox::inline::a_blob{s_life,_is_inline} turn::frames::an_allocation)
 ALONE+=(federation::mailbox::backlogs::)
 # These send many megabytes, for which an unoptimised node on a crowded machine needs longer than its own timeouts.
 ALONE+=(p2p::gossip::{a_message_of_a_megabyte,the_memory_of_queued_messages} federation::limits::messages_of_the)

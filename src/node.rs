@@ -77,7 +77,7 @@ use move_in::MoveIn;
 use start::Start;
 use waystation_admin::Settings;
 use waystation_cluster::Cluster;
-use waystation_cluster::membership::Membership;
+use waystation_cluster::membership::{Membership, OutdatedNode};
 use waystation_cluster::partition::Partition;
 use waystation_config::Config;
 use waystation_federation::Federation;
@@ -159,7 +159,10 @@ impl Node {
     /// [`StartError`].
     pub async fn start(config: &Config) -> Result<Self, StartError> {
         let node = Self::open(&LiveSettings::new(config)).await?;
-        node.join().await;
+        if let Err(outdated) = node.join().await {
+            node.abort().await;
+            return Err(outdated.into());
+        }
         Ok(node)
     }
 
@@ -182,9 +185,9 @@ impl Node {
     }
 
     /// Waits for the other nodes of the cluster if there are seeds, moves in, and catches up with other regions.
-    async fn join(&self) {
+    async fn join(&self) -> Result<(), OutdatedNode> {
         if let Some(timeout) = self.join_timeout {
-            self.membership.wait_for_nodes(timeout).await;
+            self.membership.wait_for_nodes(timeout).await?;
         }
         if let Some(move_in) = &self.move_in {
             move_in.run().await;
@@ -196,6 +199,7 @@ impl Node {
             catch_up.run(&self.supervisor).await;
         }
         self.joining.end();
+        Ok(())
     }
 
     /// Waits until a task on which the node depends has failed, or another process runs under this node's id. Returns

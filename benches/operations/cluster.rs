@@ -137,8 +137,7 @@ impl Cluster {
     pub fn is_settled(&self) -> anyhow::Result<bool> {
         for Node { server, .. } in &self.nodes {
             let is_linked = server.metric("waystation_links_up")? == (self.nodes.len() - 1) as f64;
-            // Earlier releases lack this metric.
-            if !is_linked || server.metric("waystation_cluster_unsettled_nodes").is_ok_and(|nodes| nodes > 0.0) {
+            if !is_linked || server.metric("waystation_cluster_unsettled_nodes")? > 0.0 {
                 return Ok(false);
             }
         }

@@ -19,6 +19,7 @@ use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::process::ExitCode;
 
+use crate::node::StartError;
 use crate::{kubernetes, node};
 use args::{Arguments, Command};
 use health::Probe;
@@ -102,9 +103,10 @@ fn dispatch(arguments: Arguments, environment: BTreeMap<String, OsString>) -> Re
 }
 
 /// A node whose id was taken must not be started again. It would take the id back, and the two would stop each other for
-/// ever.
+/// ever. Starting again does not help beside a node that is too old either.
 fn failure_of_node(error: anyhow::Error) -> Failure {
-    if error.is::<Superseded>() { Failure::Usage(error) } else { Failure::Run(error) }
+    let is_outdated = matches!(error.downcast_ref(), Some(StartError::Outdated(_)));
+    if error.is::<Superseded>() || is_outdated { Failure::Usage(error) } else { Failure::Run(error) }
 }
 
 /// Base URL of the node on this machine for probes. Health checks know two exit codes, so a wrong configuration is an

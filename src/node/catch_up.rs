@@ -44,12 +44,19 @@ impl CatchUp {
                  that were purged or erased elsewhere until a link is up"
             );
         }
-        let this = self.clone();
-        supervisor.spawn_quiet_until_stopped(async move {
-            while !this.has_heard_one() || this.cluster.copies.finish_catch_up().await.is_err() {
-                sleep(INTERVAL).await;
-            }
-        });
+        // The first attempt is made here, or the first clients would find a store that still counts as new.
+        if !self.try_to_finish().await {
+            let this = self.clone();
+            supervisor.spawn_quiet_until_stopped(async move {
+                while !this.try_to_finish().await {
+                    sleep(INTERVAL).await;
+                }
+            });
+        }
+    }
+
+    async fn try_to_finish(&self) -> bool {
+        self.has_heard_one() && self.cluster.copies.finish_catch_up().await.is_ok()
     }
 
     /// Whether clients should wait even for regions that are down. That gains nothing if another node of this cluster

@@ -44,6 +44,9 @@ pub enum StartError {
     /// Gossip did not start.
     #[error(transparent)]
     Membership(#[from] waystation_cluster::membership::MembershipError),
+    /// The cluster has a node whose release is too old.
+    #[error(transparent)]
+    Outdated(#[from] waystation_cluster::membership::OutdatedNode),
     /// TLS for push calls could not be set up.
     #[error("TLS for push calls (RELAY_VAULT_PUSH_URL) could not be set up: {0}")]
     Push(#[from] rustls::Error),

@@ -1,5 +1,6 @@
 //! Runs a node as a process: handles its signals, and prints its addresses.
 
+use std::convert::Infallible;
 use std::ffi::c_int;
 use std::io::{IsTerminal, Write};
 use std::time::Duration;
@@ -124,19 +125,22 @@ async fn run(config: &Config, signals: &mut Signals) -> anyhow::Result<()> {
         }
     };
     let joining = async {
-        node.join().await;
+        node.join().await?;
         tracing::info!(services = %served(&node, config), "clients may use these services");
         startup_warnings::log_admission(config);
         announce(&node, config.log.format).await;
         greet(&node, config).await;
-        std::future::pending::<()>().await;
+        std::future::pending::<Result<Infallible, StartError>>().await
     };
     tokio::select! {
         reason = failure(&node) => {
             node.stop().await;
             return Err(reason);
         }
-        () = joining => {}
+        Err(outdated) = joining => {
+            node.stop().await;
+            return Err(outdated.into());
+        }
         never = memory::watch_limit(config) => match never {},
         () = node.has_left() => {}
         () = signals.next(&settings) => {}

@@ -158,11 +158,11 @@ def test_the_problems_of_a_large_cluster_are_seen_without_scrolling(watch):
         assert watch.page.locator(".node > b").last.evaluate(IS_WHOLE)
 
 
-def test_what_an_earlier_release_does_not_tell_is_unknown(watch):
-    def age(cluster: dict[str, Any]) -> None:
+def test_what_a_silent_node_does_not_tell_is_unknown(watch):
+    def silence(cluster: dict[str, Any]) -> None:
         cluster["nodes"] = [node | {"vitals": None, "cores": None} for node in cluster["nodes"]]
 
-    with _edited(watch.page, age), watch.panel(watch.cluster.nodes[0]):
+    with _edited(watch.page, silence), watch.panel(watch.cluster.nodes[0]):
         for term in ("Uptime", "CPU", "Memory", "Disk"):
             expect(watch.fact(term)).to_have_text("unknown")
         expect(watch.page.locator("figure:visible")).to_have_count(8)

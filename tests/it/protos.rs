@@ -1,5 +1,6 @@
 //! Published Protobuf definitions never change. `proto/descriptors.txt` lists every message, field, value and call that
 //! was ever published, one a line. The numbers and names of removed ones must be reserved, and new ones must be listed.
+//! Only a message between nodes may go as a whole, and its lines stay, so that its name gets no other meaning.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -56,7 +57,7 @@ fn incompatible_changes_are_found() {
     assert_eq!(problems("1 repeated string", &both, call), 1, "more of them");
     assert_eq!(problems(field, &both, "a.Q -> stream a.R"), 1);
     let none = Definitions::default();
-    assert_eq!(broken(&published, &none).len(), 4, "messages and calls are never taken away");
+    assert_eq!(broken(&published, &none).len(), 4, "public messages and calls are never taken away");
 }
 
 fn broken(published: &BTreeMap<String, String>, definitions: &Definitions) -> Vec<String> {
@@ -65,6 +66,7 @@ fn broken(published: &BTreeMap<String, String>, definitions: &Definitions) -> Ve
         match definitions.lines.get(name) {
             Some(now) if now == shape => {}
             Some(now) => broken.push(format!("{name} was {shape:?} and is {now:?}")),
+            None if is_retired(name, published, definitions) => {}
             None => {
                 let (parent, own) = name.rsplit_once('.').unwrap();
                 let number = shape.split(' ').next().unwrap();
@@ -79,6 +81,13 @@ fn broken(published: &BTreeMap<String, String>, definitions: &Definitions) -> Ve
         }
     }
     broken
+}
+
+/// Whether this is a message between nodes that has been removed, or a part of one.
+fn is_retired(name: &str, published: &BTreeMap<String, String>, definitions: &Definitions) -> bool {
+    let is_gone =
+        |name: &str| published.get(name).is_some_and(|it| it == "message") && !definitions.lines.contains_key(name);
+    name.starts_with("waystation.cluster.") && (is_gone(name) || is_gone(name.rsplit_once('.').unwrap().0))
 }
 
 fn read(text: &str) -> BTreeMap<String, String> {

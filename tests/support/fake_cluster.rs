@@ -14,10 +14,11 @@ use tonic::{Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
 use waystation::cluster::proto::{self, PullPage, Reply, frame::Body, reply};
 use waystation::domain::ids::StoreId;
+use waystation::domain::placement::KeyHash;
 use waystation::federation::proto::federation_server::{Federation, FederationServer};
 use waystation::federation::proto::{Batch, CircuitCall, Frame, Hello, OffloadPart, Ping, PullRequest, Vault, frame};
 
-use super::federation::{federation_link_is, federation_settings};
+use super::federation::{NO_CATCH_UP, federation_link_is, federation_settings};
 use super::{TestNode, in_time};
 
 /// The end of a link that the test controls.
@@ -199,19 +200,10 @@ pub async fn narrow_connection(node: &TestNode) -> Channel {
 
 /// Like [`pull_unread`], on this connection.
 pub async fn pull_on(channel: Channel, at: &StoreId, what: proto::PullRequest) -> Result<Streaming<PullPage>, Status> {
-    pull_as(hello_of("remote"), channel, at, what).await
-}
-
-/// Like [`pull_on`], as the caller with this hello.
-pub async fn pull_as(
-    hello: Hello,
-    channel: Channel,
-    at: &StoreId,
-    what: proto::PullRequest,
-) -> Result<Streaming<PullPage>, Status> {
     let mut grpc = Grpc::new(channel).max_decoding_message_size(64 << 20);
     grpc.ready().await.unwrap();
-    let request = PullRequest { hello: Some(hello), node: at.to_string(), what: Some(what), small_only: false };
+    let request =
+        PullRequest { hello: Some(hello_of("remote")), node: at.to_string(), what: Some(what), small_only: false };
     let codec = ProstCodec::<PullRequest, PullPage>::default();
     Ok(grpc.server_streaming(Request::new(request), PathAndQuery::from_static(PULL), codec).await?.into_inner())
 }
@@ -256,10 +248,11 @@ impl FakeCluster {
     }
 }
 
-/// Starts a node that calls `clusters`, and waits for their replies however long a test takes.
+/// Starts a node that calls `clusters`, and waits for their replies however long a test takes. A fake cluster has
+/// no bindings to catch up with.
 pub async fn patient_node(clusters: &str, settings: &[(&str, &str)]) -> TestNode {
     let own = federation_settings("near", "127.0.0.1:0", clusters);
-    TestNode::start(&[&own[..], &[("RELAY_FEDERATION_PEER_TIMEOUT", "3600")], settings].concat()).await
+    TestNode::start(&[&own[..], &[("RELAY_FEDERATION_PEER_TIMEOUT", "3600"), NO_CATCH_UP], settings].concat()).await
 }
 
 struct Acceptor(UnboundedSender<FakeLink>, String);
@@ -316,7 +309,8 @@ pub fn hello_of(relay: &str) -> Hello {
         relay_id: relay.to_owned(),
         cluster_id: "remote".to_owned(),
         region: "remote".to_owned(),
-        version: "0".to_owned(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        members: vec![KeyHash::of(&[relay.as_bytes()]).0],
         ..Hello::default()
     }
 }

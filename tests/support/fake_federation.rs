@@ -244,10 +244,6 @@ impl FederationClient for FakeFederation {
         self.real.cluster_with(identity)
     }
 
-    fn takes_copies(&self, cluster: &ClusterName) -> Option<bool> {
-        self.real.takes_copies(cluster)
-    }
-
     fn tenant(&self, caller: Caller) -> Option<Tenant> {
         self.real.tenant(caller)
     }

@@ -7,7 +7,7 @@ use waystation::cluster::federation_api::Caller;
 use waystation::federation::ClusterStatus;
 
 use super::metrics::metric_is;
-use super::{TcpProxy, TestNode, free_port, until};
+use super::{TcpProxy, TestNode, free_port, until, until_async};
 
 /// Proves clusters to each other.
 pub const FEDERATION_SECRET: (&str, &str) = ("RELAY_FEDERATION_SECRET", "a secret that only these clusters know");
@@ -44,6 +44,7 @@ pub async fn federated_clusters_with(
             is_federated(node, if calls { sizes.len() - 1 } else { 0 }).await;
         }
     }
+    have_caught_up(&clusters).await;
     clusters
 }
 
@@ -69,7 +70,16 @@ pub async fn federated_clusters_by_proxy(
     for node in clusters.iter().flatten() {
         is_federated(node, sizes.len() - 1).await;
     }
+    have_caught_up(&clusters).await;
     (clusters, proxies)
+}
+
+/// Waits until all nodes can tell that a name is free. A link is up a moment before its region has been heard, and
+/// clients are told to try again meanwhile.
+async fn have_caught_up(clusters: &[Vec<TestNode>]) {
+    for node in clusters.iter().flatten() {
+        until_async("the region has caught up", async || !node.node().cluster.claims.is_new().await).await;
+    }
 }
 
 /// Starts a cluster whose first node is called at `address`. It calls the others of `urls`, of which its own is one.

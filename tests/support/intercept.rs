@@ -62,12 +62,11 @@ fn install(
     slot.replace(frames);
 }
 
-/// Simulates clock skew: when another node asks for the time, `node` reports a clock that is `ahead` seconds fast. With
-/// `is_older`, it answers as an older release does.
-pub fn tell_time(node: &TestNode, ahead: i64, is_older: bool) {
+/// Simulates clock skew: when another node asks for the time, `node` reports a clock that is `ahead` seconds fast.
+pub fn tell_time(node: &TestNode, ahead: i64) {
     mailbox_frames(node, move |_, body| match body {
         Body::MailPurge(query) if query.mailbox.is_empty() && query.devices_of.is_empty() => {
-            Verdict::Reply(reply::Body::Done(Done { count: now().shifted(ahead * 1000).0, yes: !is_older }))
+            Verdict::Reply(reply::Body::Done(Done { count: now().shifted(ahead * 1000).0, yes: true }))
         }
         _ => Verdict::Pass,
     });
@@ -119,19 +118,13 @@ type ChangeMove = dyn FnOnce(Storing) -> Storing + Send;
 struct Pages {
     service: Arc<dyn MailboxHandler>,
     before: Box<Before>,
-    is_older: bool,
     next_move: Mutex<Option<Box<ChangeMove>>>,
 }
 
-/// Makes a node await `before` each time before it serves a page of blobs. With `is_older`, the pages lack the fields
-/// that an older release does not send.
-pub fn pages(
-    node: &TestNode,
-    is_older: bool,
-    before: impl Fn(&PullRequest) -> BoxFuture<'static, ()> + Send + Sync + 'static,
-) {
+/// Makes a node await `before` each time before it serves a page of blobs.
+pub fn pages(node: &TestNode, before: impl Fn(&PullRequest) -> BoxFuture<'static, ()> + Send + Sync + 'static) {
     let service = node.node().cluster.links.mailbox_handler().unwrap();
-    let pages = Pages { service, before: Box::new(before), is_older, next_move: Mutex::default() };
+    let pages = Pages { service, before: Box::new(before), next_move: Mutex::default() };
     replace_mailbox_handler(node, Arc::new(pages));
 }
 
@@ -139,17 +132,16 @@ pub fn pages(
 pub fn next_move(node: &TestNode, change: impl FnOnce(Storing) -> Storing + Send + 'static) {
     let service = node.node().cluster.links.mailbox_handler().unwrap();
     let next_move = Mutex::new(Some(Box::new(change) as Box<ChangeMove>));
-    let pages = Pages { service, before: Box::new(|_| async {}.boxed()), is_older: false, next_move };
+    let pages = Pages { service, before: Box::new(|_| async {}.boxed()), next_move };
     replace_mailbox_handler(node, Arc::new(pages));
 }
 
 impl MailboxHandler for Pages {
     fn pull(&self, store: Option<StoreId>, request: PullRequest) -> BoxFuture<'static, Result<PullPage, String>> {
-        let (before, service, is_older) = ((self.before)(&request), self.service.clone(), self.is_older);
+        let (before, service) = ((self.before)(&request), self.service.clone());
         async move {
             before.await;
-            let page = service.pull(store, request).await?;
-            Ok(if is_older { PullPage { now_ms: 0, moved_to: Vec::new(), ..page } } else { page })
+            service.pull(store, request).await
         }
         .boxed()
     }

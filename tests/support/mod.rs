@@ -35,7 +35,7 @@ pub mod peer; // a stock libp2p peer
 pub mod problems; // the problems that a node lists, and its readiness
 pub mod process; // a node in a process of its own
 pub mod regions; // regions whose links a test breaks
-pub mod release; // the binary of an earlier release
+pub mod release; // the binary of the last release
 pub mod restartable_node; // nodes that are restarted as the same
 pub mod scripted_authority; // a certificate authority that behaves as a test tells it to
 pub mod shipped_clients; // vaults and agents that behave like the shipped ones

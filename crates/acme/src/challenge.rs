@@ -7,7 +7,6 @@ use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use futures::future::join_all;
 use rcgen::{CertificateParams, CustomExtension, KeyPair};
 use rustls::ServerConfig;
 use rustls_pki_types::PrivateKeyDer;
@@ -31,28 +30,24 @@ const MAX_TOKEN_BYTES: usize = 256;
 /// The open challenges of the cluster. Clones share them.
 #[derive(Clone)]
 pub struct Challenges {
+    /// The records that all authorities share.
     records: Records,
     look_ups: Arc<ConnectionLimiter>,
 }
 
 impl Challenges {
     pub(super) fn new(records: Records) -> Self {
-        Self { records, look_ups: Arc::new(ConnectionLimiter::new(LOOK_UPS_PER_MINUTE)) }
+        Self { records: records.common(), look_ups: Arc::new(ConnectionLimiter::new(LOOK_UPS_PER_MINUTE)) }
     }
 
-    /// Has all nodes answer a challenge, also those that still have another authority. Nodes of older releases look
-    /// only among the records of their own.
+    /// Has all nodes answer a challenge, also those that still have another authority.
     pub(super) async fn publish(&self, kind: AcmeChallenge, token: &str, answer: &Answer) -> Result<(), Failure> {
         let subject = match kind {
             AcmeChallenge::Http => subject(kind, token),
             AcmeChallenge::TlsAlpn => subject(kind, &server_name(&answer.name)),
         };
-        let others = self.records.of_other_authorities(None).await?;
-        for records in self.places().into_iter().chain(others) {
-            let (last, _) = records.newest::<Answer>(&subject).await?;
-            records.store(&subject, answer, last.version).await?;
-        }
-        Ok(())
+        let (last, _) = self.records.newest::<Answer>(&subject).await?;
+        self.records.store(&subject, answer, last.version).await.map(drop)
     }
 
     /// Returns the content of `/.well-known/acme-challenge/TOKEN`, if the cluster has that challenge.
@@ -76,20 +71,11 @@ impl Challenges {
     }
 
     async fn find(&self, subject: &str) -> Option<Answer> {
-        let may_ask = self.look_ups.check();
-        let read = |records: Records| async move {
-            match may_ask {
-                true => records.newest(subject).await.map(|(stored, _)| stored),
-                false => records.here(subject).await,
-            }
+        let found = match self.look_ups.check() {
+            true => self.records.newest::<Answer>(subject).await.map(|(stored, _)| stored),
+            false => self.records.here(subject).await,
         };
-        let found = join_all(self.places().map(read)).await;
-        found.into_iter().flatten().max_by_key(|stored| stored.version)?.value
-    }
-
-    /// Returns the records among which this node looks for an answer. Older releases write only the first.
-    fn places(&self) -> [Records; 2] {
-        [self.records.clone(), self.records.common()]
+        found.ok()?.value
     }
 }
 

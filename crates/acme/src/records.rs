@@ -43,7 +43,7 @@ pub(super) struct Account {
     /// The `AccountCredentials` of instant-acme, which keeps their form readable.
     pub credentials: serde_json::Value,
     pub email: Option<String>,
-    /// The id of the external account to which it is bound; empty without one. Older releases do not record it.
+    /// The id of the external account to which it is bound; empty without one. Records from earlier releases lack it.
     pub external: Option<String>,
     /// The ids that the cluster had before. A node that still has one of them must not undo the change.
     #[serde(default)]
@@ -99,7 +99,7 @@ pub(super) struct Attempt {
     /// An order that may still be completed, by any node.
     pub order: Option<OpenOrder>,
     pub error: Option<String>,
-    /// Older releases leave it out, also when they write the record again.
+    /// Records from earlier releases lack it.
     #[serde(default)]
     pub backoff: Backoff,
 }

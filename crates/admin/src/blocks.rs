@@ -56,12 +56,6 @@ impl Service {
                 );
             }
         }
-        // Blocks did not cross regions up to release 0.3.0, so scripts repeat the command in each of them.
-        let cluster = &self.parts.cluster;
-        if cluster.federation.is_federated() && cluster.records.blocks.knows(|target| hashes.contains(&hash_of(target)))
-        {
-            return Ok(failures.unwrap_or_default());
-        }
         failures.ok_or_else(|| Status::not_found("there is no such block: see `waystation admin blocks --reveal-ids`"))
     }
 

@@ -11,7 +11,7 @@ use tonic::Status;
 
 use waystation_crypto::identity::ClientId;
 use waystation_domain::mailbox::SenderKey;
-pub(super) use waystation_domain::spelling::unquoted as tidy;
+use waystation_domain::spelling::unquoted;
 use waystation_security::blocklist::Target;
 use waystation_security::limiter::DigestKey;
 use waystation_security::subject::MAX_SUBJECT_BYTES;
@@ -29,9 +29,9 @@ pub(super) struct Client {
 
 impl Client {
     pub fn parse(text: &str) -> Result<Self, Status> {
-        let text = tidy(text);
+        let text = unquoted(text);
         let prefixed = text.split_once(':').and_then(|(prefix, name)| {
-            Some((KINDS.into_iter().find(|kind| kind.eq_ignore_ascii_case(prefix))?, tidy(name)))
+            Some((KINDS.into_iter().find(|kind| kind.eq_ignore_ascii_case(prefix))?, unquoted(name)))
         });
         // Text that looks like a network is parsed only as one, so that a typo is not accepted as a subject.
         let host = text.split('/').next().unwrap_or_default();
@@ -99,13 +99,15 @@ pub(super) fn hash_of(target: Target) -> String {
 /// subject. An id that looks like a hash or has a prefix is hashed as it is, because it is also erased as it is.
 #[must_use]
 pub fn user_hash(id: &str) -> String {
-    hex::encode(public_key(tidy(id)).map_or_else(|| DigestKey::of_subject(tidy(id)), |key| DigestKey::of_key(&key)).0)
+    hex::encode(
+        public_key(unquoted(id)).map_or_else(|| DigestKey::of_subject(unquoted(id)), |key| DigestKey::of_key(&key)).0,
+    )
 }
 
 /// Describes a user for the audit trail. A peer id comes with the hash of its key, which finds the user in either
 /// spelling.
 pub(super) fn describe_user(id: &str) -> String {
-    let of_key = ClientId::from_peer_id(tidy(id)).map(|key| format!(" with key {}", user_hash(&key.to_string())));
+    let of_key = ClientId::from_peer_id(unquoted(id)).map(|key| format!(" with key {}", user_hash(&key.to_string())));
     user_hash(id) + &of_key.unwrap_or_default()
 }
 
@@ -125,7 +127,7 @@ pub(super) fn key_in(text: &str) -> Option<[u8; 32]> {
 
 /// Returns the id of the mailbox that an operator means. That of a peer is its key in hex.
 pub(super) fn mailbox_id(text: &str) -> String {
-    ClientId::from_peer_id(tidy(text)).map_or_else(|| text.to_owned(), |key| key.to_string())
+    ClientId::from_peer_id(unquoted(text)).map_or_else(|| text.to_owned(), |key| key.to_string())
 }
 
 /// Parses a public key in hex, as mailbox clients write it, or in base64, as vaults do.

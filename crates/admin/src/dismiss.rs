@@ -20,7 +20,6 @@ pub trait Dismissals: Send + Sync {
 
 /// The result of a successful dismissal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Dismissed {
     /// An absent node, with all its data.
     Node,
@@ -30,7 +29,6 @@ pub enum Dismissed {
 
 /// Why a dismissal has failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum DismissError {
     /// The node is live, and has lost nothing.
     #[error("that node is live and has lost no data, so there is nothing to dismiss")]

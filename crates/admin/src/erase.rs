@@ -6,14 +6,15 @@ use std::collections::BTreeSet;
 
 use tonic::Status;
 
-use super::client::{key_in, tidy};
+use super::client::key_in;
 use super::proto::{EraseResponse, NodeFailure};
 use super::service::Service;
+use waystation_domain::spelling::unquoted;
 use waystation_mailbox::MAX_NAME_BYTES;
 
 impl Service {
     pub(super) async fn erase_user(&self, id: &str) -> Result<EraseResponse, Status> {
-        let id = tidy(id);
+        let id = unquoted(id);
         if !(1..=MAX_NAME_BYTES).contains(&id.len()) {
             return Err(Status::invalid_argument(format!("the id must have 1 to {MAX_NAME_BYTES} bytes")));
         }

@@ -14,7 +14,6 @@ use super::proto::{
     ListMetricsResponse, ListSessionsRequest, NodeFailure, NodeMetrics,
 };
 use super::service::Service;
-use waystation_cluster::capabilities::Capability;
 use waystation_cluster::links::{AdminHandler, AskError};
 use waystation_cluster::proto::admin_query::Request;
 use waystation_cluster::proto::{AdminQuery, frame::Body, reply};
@@ -37,15 +36,9 @@ impl Service {
     pub(super) async fn metrics_of_all(&self, request: &ListMetricsRequest) -> ListMetricsResponse {
         let cluster = &self.parts.cluster;
         let view = cluster.nodes();
-        let (asked, older): (Vec<_>, Vec<_>) =
-            view.others().partition(|member| member.info.has(Capability::AnswersAdmin));
-        let mut response = ListMetricsResponse {
-            nodes: vec![self.own_metrics(request)],
-            silent_nodes: Vec::new(),
-            unreported_nodes: older.iter().map(|member| member.run.node.to_string()).collect(),
-        };
+        let mut response = ListMetricsResponse { nodes: vec![self.own_metrics(request)], ..Default::default() };
         let body = query(Request::ListMetrics, request);
-        let mut answers = cluster.links.ask_each(asked.into_iter(), &body, METRICS_TIMEOUT);
+        let mut answers = cluster.links.ask_each(view.others(), &body, METRICS_TIMEOUT);
         while let Some((run, answer)) = answers.next().await {
             match answer.and_then(decode) {
                 Ok(metrics) => response.nodes.push(metrics),
@@ -66,9 +59,6 @@ impl Service {
         if member.run == view.me {
             return Ok(self.own_description().await);
         }
-        if !member.info.has(Capability::AnswersAdmin) {
-            return Err(Status::failed_precondition("that node runs an earlier release: call its own admin port"));
-        }
         let answer = cluster.links.ask(&member.run, query(Request::DescribeNode, request), DESCRIPTION_TIMEOUT).await;
         answer.and_then(decode).map_err(|error| Status::unavailable(error.to_string()))
     }
@@ -86,10 +76,8 @@ impl Service {
                 .await
                 .map(|answer| reply::Body::AdminAnswer(answer.into()))
                 .map_err(|error| AskError::Failed(error.to_string()))
-        } else if node.info.has(Capability::AnswersAdmin) {
-            cluster.links.ask(&node.run, query(kind, request), QUERY_TIMEOUT).await
         } else {
-            Err(AskError::Failed(UNKNOWN_QUERY.to_owned()))
+            cluster.links.ask(&node.run, query(kind, request), QUERY_TIMEOUT).await
         };
         answer.and_then(decode).map_err(|error| NodeFailure {
             node_id: node.run.node.to_string(),

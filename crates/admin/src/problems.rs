@@ -17,17 +17,12 @@ impl Service {
         let mut reports = vec![(self.parts.cluster.me.node.clone(), self.parts.metrics.problems.list())];
         let mut response = ListProblemsResponse::default();
         for (node, published) in self.parts.membership.problems_of_others() {
-            match published {
-                Some(published) => {
-                    response.left_out = response.left_out.saturating_add(published.left_out);
-                    reports.push((node, published.problems));
-                }
-                None => response.unreported_nodes.push(node.to_string()),
-            }
+            response.left_out = response.left_out.saturating_add(published.left_out);
+            reports.push((node, published.problems));
         }
         reports.sort_by(|(one, _), (other, _)| one.cmp(other));
         let mut problems = merge(reports);
-        // Nodes of earlier releases know of no dismissal, and the others learn of one a moment later.
+        // Other nodes learn of a dismissal a moment later.
         problems.retain(|problem| {
             problem.kind != Kind::NodeLost.name() || !self.parts.dismissals.is_dismissed(&problem.subject)
         });

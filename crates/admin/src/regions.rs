@@ -32,9 +32,6 @@ impl Service {
         let client = self.parts.cluster.federation.client.get().ok_or_else(|| failure(region, "this node stops"))?;
         let answer = client.ask(region, None, query(kind, request), QUERY_TIMEOUT * 3 / 2).await;
         answer.and_then(decode).map_err(|error| match error {
-            AskError::Failed(why) if why == "unfit_frame" => {
-                failure(region, "its release is too old to take this command")
-            }
             AskError::Failed(why) => failure(region, &why),
             _ => failure(region, "no answer"),
         })

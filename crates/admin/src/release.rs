@@ -5,19 +5,20 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use tonic::Status;
 
-use super::client::{key_in, mailbox_id, tidy};
+use super::client::{key_in, mailbox_id};
 use super::proto::{ReleaseNameRequest, ReleaseNameResponse};
 use super::service::Service;
 use waystation_cluster::claims::bindings::Binding;
 use waystation_cluster::proto::admin_query::Request;
 use waystation_cluster::replicated_records::MAX_RELEASES;
 use waystation_domain::principal::Principal;
+use waystation_domain::spelling::unquoted;
 use waystation_mailbox::MAX_NAME_BYTES;
 
 impl Service {
     pub(super) async fn release(&self, request: &ReleaseNameRequest) -> Result<ReleaseNameResponse, Status> {
         let (kind, name, owner) = self.find_name(&request.name, &request.kind).await?;
-        let next_key = match key_in(tidy(&request.to)) {
+        let next_key = match key_in(unquoted(&request.to)) {
             None if request.to.is_empty() => self.rival_key(&name, &owner.key).await?,
             None => return Err(Status::invalid_argument("give the next public key in hex or base64, or as a peer id")),
             Some(_) if kind == "mailbox" => return Err(Status::invalid_argument("no other key can own a mailbox id")),

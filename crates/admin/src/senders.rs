@@ -144,7 +144,7 @@ impl Service {
         let (this, view) = (self.this.clone(), self.parts.cluster.nodes());
         self.parts.supervisor.spawn_quiet_until_stopped(async move {
             let Some(this) = this.upgrade() else { return };
-            let query = PurgeSenderStep { finds_others: true, dry_run: true, ..first.clone() };
+            let query = PurgeSenderStep { finds_others: true, ..first.clone() };
             let regions = this.regions();
             let asked = join_all(regions.iter().map(|region| this.ask_region(region, Request::PurgeSender, &query)));
             let ((here, failures), answers) = tokio::join!(this.senders_at(&query), asked);

@@ -3,8 +3,8 @@
 //!
 //! A node reads its rows a page at a time, and first compares each page with the other store by a single digest. Only
 //! if the digests differ does it list a fingerprint for each row, and then sends or fetches the rows that one side
-//! lacks. Both sides read all their rows. In exchange, nothing depends on a log or a cursor, which a restored backup or
-//! a rollback to an older release would silently invalidate.
+//! lacks. Both sides read all their rows. In exchange, nothing depends on a log or a cursor, which a restored backup
+//! would silently invalidate.
 
 use std::hash::Hasher;
 use std::sync::Arc;
@@ -25,6 +25,7 @@ use crate::proto::{self, CompareRows, RowsCompared, SharedRecord, frame::Body, r
 use crate::purges::{PURGES, PurgeHandler};
 use waystation_domain::ids::NodeRun;
 use waystation_domain::placement::KeyHash;
+use waystation_domain::previous_release::KNOWS_PURGES;
 use waystation_platform::time;
 use waystation_runtime::slot::Slot;
 use waystation_store::{Record, Records, StoreError};
@@ -47,7 +48,6 @@ pub(crate) const BATCH_BYTES: usize = 32 << 10;
 
 /// Why a comparison has stopped early.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum CompareError {
     /// This node's store has failed.
     #[error(transparent)]
@@ -62,7 +62,6 @@ pub enum CompareError {
 
 /// Which side a comparison repairs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Direction {
     /// The other store gets the rows that it lacks.
     Send,
@@ -81,8 +80,8 @@ pub trait Other: Sync {
     /// Whether both stores should have all rows. Otherwise their digests never match, and are not tried.
     const KEEPS_ALL: bool = true;
 
-    /// Sends a request. Returns `None` if the other side cannot compare, so that it seems to lack all rows.
-    async fn ask(&self, request: CompareRows) -> Result<Option<RowsCompared>, Self::Error>;
+    /// Sends a request.
+    async fn ask(&self, request: CompareRows) -> Result<RowsCompared, Self::Error>;
 
     /// Whether the other store should have the row with this key.
     fn keeps(&self, _key: &[u8]) -> bool {
@@ -182,16 +181,15 @@ impl<'a> Comparison<'a> {
         let fingerprints = self.rows.fingerprints(&rows, self.salt);
         let (digest, salt) = (digest(&fingerprints), self.salt);
         let range = CompareRows { after, until: until.clone(), digest, salt, ..CompareRows::default() };
-        if O::KEEPS_ALL && !rows.is_empty() && other.ask(range.clone()).await?.is_some_and(|reply| reply.is_equal) {
+        if O::KEEPS_ALL && !rows.is_empty() && other.ask(range.clone()).await?.is_equal {
             return Ok(until);
         }
         let (request, mut fetches) = (CompareRows { fingerprints, ..range }, self.direction != Direction::Send);
         if self.direction != Direction::Fetch && !rows.is_empty() {
-            if let Some(compared) = other.ask(request.clone()).await? {
-                let unknown: HashSet<_> = compared.unknown.into_iter().collect();
-                rows = (0..).zip(rows).filter(|(at, _)| unknown.contains(at)).map(|(_, row)| row).collect();
-                fetches &= !compared.has_no_others;
-            }
+            let compared = other.ask(request.clone()).await?;
+            let unknown: HashSet<_> = compared.unknown.into_iter().collect();
+            rows = (0..).zip(rows).filter(|(at, _)| unknown.contains(at)).map(|(_, row)| row).collect();
+            fetches &= !compared.has_no_others;
             // This takes a hash of the key, so it is checked only for the rows that differ.
             rows.retain(|(key, _)| other.keeps(key));
             if !rows.is_empty() {
@@ -208,7 +206,7 @@ impl<'a> Comparison<'a> {
     async fn fetch<O: Other>(&self, mut request: CompareRows, other: &O) -> Result<(), O::Error> {
         loop {
             let begun = Instant::now();
-            let Some(fetched) = other.ask(request.clone()).await? else { break };
+            let fetched = other.ask(request.clone()).await?;
             let resume_after = fetched.resume_after.clone();
             if !fetched.rows.is_empty() || !fetched.purges.is_empty() {
                 other.merge(fetched).await?;
@@ -264,7 +262,7 @@ impl Rows {
             true => self.answer_fetch(prefix, range, keeps).await,
             false => self.answer_page(prefix, range, keeps).await,
         };
-        Ok(RowsCompared { knows_purges: true, ..compared? })
+        Ok(RowsCompared { knows_purges: KNOWS_PURGES, ..compared? })
     }
 
     async fn answer_page(

@@ -122,9 +122,6 @@ impl FrameHandler for Cluster {
             Body::BindingsSpread(batch) => {
                 self.spawn_result(from, ask, claims.clone().answer_spread(from.clone(), batch))
             }
-            Body::BindingsCompare(page) => {
-                self.spawn_result(from, ask, claims.clone().answer_compare(from.clone(), page))
-            }
             Body::CompareRows(page) => {
                 self.spawn_for_client(from, ask, self.clone().answer_compare(from.clone(), page).unwrap_or_else(failed))
             }

@@ -41,7 +41,7 @@ const BUSY_PAUSE: Duration = Duration::from_millis(200);
 /// Answer of a federated cluster to whether it serves a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClusterAnswer {
-    /// It serves the client, with this liveness and epoch. Older releases give an epoch of zero.
+    /// It serves the client, with this liveness and epoch.
     Serves(Liveness, Epoch),
     /// It does not serve the client.
     Absent,
@@ -151,10 +151,6 @@ pub trait FederationClient: Send + Sync {
 
     /// Finds the listed cluster in which a node has stated this identity.
     fn cluster_with(&self, identity: &str) -> Option<ClusterName>;
-
-    /// Whether a cluster accepts [copies](super::copies) and reports of vault sessions, which older releases do not.
-    /// Returns `None` until the cluster has answered once.
-    fn takes_copies(&self, cluster: &ClusterName) -> Option<bool>;
 }
 
 /// A service that exchanges messages with federated clusters. Called in the order of arrival; must not block.

@@ -12,15 +12,13 @@
 //! | [`replicated_records`] | small durable values that are looked up by id or tag | in the stores of two owner nodes and of the writer, or in every store | restarts, and the loss of one store | the larger version; lists merge by entry |
 //! | tables (`p2p::replicated`) | expiring entries that are listed or searched | in memory and in the store, at every node or at the owner nodes | restarts, and the loss of a store once the entry has spread | the larger stamp |
 //!
-//! A store that has missed key bindings, records or [`purges`] is repaired by a [`comparison`]. What nodes of older
-//! releases need instead is listed under [`capabilities`].
+//! A store that has missed key bindings, records or [`purges`] is repaired by a [`comparison`].
 //!
 //! If the data can stay on the node that received it, as blobs do, list its key in the index and ask that node over its
 //! [link](links). If the data must outlive that node, begin with a replicated record. Avoid sending data to every node,
 //! because that cost grows with the cluster.
 
 pub mod belongings;
-pub mod capabilities;
 pub mod claims;
 pub mod comparison;
 mod context;

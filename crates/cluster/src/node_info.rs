@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use super::capabilities::{Capabilities, Capability};
 use super::proto::PROTOCOL;
 use waystation_domain::ids::{Region, StoreId};
+use waystation_domain::release::Outdated;
 
 /// Longest address or version, in bytes: a DNS name has at most 253, and a port 5 more.
 pub const MAX_TEXT_BYTES: usize = 260;
@@ -23,14 +23,11 @@ pub const MAX_EXTRAS: usize = 16;
 const STORE: &str = "store";
 const GRPC: &str = "grpc";
 const REGION: &str = "region";
-const VERSION: &str = "version";
+pub(super) const VERSION: &str = "version";
 const PROTOCOL_KEY: &str = "protocol";
 pub(super) const LOAD: &str = "load";
-/// Is published by nodes whose failure detector exchanges heartbeats.
-pub(super) const HEARTBEATS: &str = "heartbeats";
 const DRAINING: &str = "draining";
-/// Says that [`DRAINING`] is set only because the node cannot write. Earlier releases know that key alone, and must
-/// agree with later ones on the owners of names.
+/// Says that [`DRAINING`] is set only because the node cannot write.
 const UNWRITABLE: &str = "unwritable";
 pub(super) const PROBLEMS: &str = "problems";
 /// The services for which a node can take over the clients of other nodes. It is empty while the node is unhealthy.
@@ -50,8 +47,6 @@ pub struct NodeInfo {
     pub region: Region,
     /// The store that the node shares with others; `None` if it has one for itself.
     pub shared_store: Option<StoreId>,
-    /// What the node can do that older releases cannot.
-    pub capabilities: Capabilities,
     /// Release of the node.
     pub version: String,
     /// Version of the protocol between nodes.
@@ -67,11 +62,14 @@ pub struct NodeInfo {
 }
 
 /// Why a node's metadata cannot be used.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NodeInfoError {
     /// Gossip has announced the node, but none of its metadata has arrived yet.
     #[error("nothing is known of it yet")]
     Unknown,
+    /// The node runs a release that is too old.
+    #[error(transparent)]
+    Outdated(Outdated),
     /// The node uses another version of the protocol between nodes.
     #[error("it speaks protocol version {0}: upgrade the older nodes")]
     Protocol(u32),
@@ -92,7 +90,6 @@ impl NodeInfo {
             grpc,
             region,
             shared_store: None,
-            capabilities: Capabilities::from_keys(|_| true),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             protocol: PROTOCOL,
             draining: false,
@@ -100,12 +97,6 @@ impl NodeInfo {
             left: false,
             extras: BTreeMap::new(),
         }
-    }
-
-    /// Whether the node has a capability.
-    #[must_use]
-    pub fn has(&self, capability: Capability) -> bool {
-        self.capabilities.has(capability)
     }
 
     /// Whether the node leaves the ownership of names to others.
@@ -136,10 +127,9 @@ impl NodeInfo {
         ];
         let extras = self.extras.iter().map(|(key, value)| (format!("{EXTRA_PREFIX}{key}"), value.clone()));
         // Gossip sends keys in this order. So a node whose required keys have arrived is never taken for one that
-        // shares no store, or lacks a capability.
+        // shares no store.
         let store = self.shared_store.iter().map(|store| (STORE, store.to_string()));
-        let flags = self.capabilities.keys().chain(self.unwritable.then_some(UNWRITABLE));
-        let optional = store.chain(flags.map(|key| (key, flag(true).to_owned())));
+        let optional = store.chain(self.unwritable.then(|| (UNWRITABLE, flag(true).to_owned())));
         optional.chain(pairs).map(|(key, value)| (key.to_owned(), value)).chain(extras).collect()
     }
 
@@ -158,6 +148,9 @@ impl NodeInfo {
             None => Err(NodeInfoError::Missing(key)),
         };
         let is_on = |key| pairs.get(key).map(|value| *value == flag(true)).ok_or(NodeInfoError::Missing(key));
+        if let Some(outdated) = Outdated::of(text(VERSION)?) {
+            return Err(NodeInfoError::Outdated(outdated));
+        }
         let protocol = text(PROTOCOL_KEY)?.parse().map_err(|_| NodeInfoError::Bad(PROTOCOL_KEY))?;
         if protocol != PROTOCOL {
             return Err(NodeInfoError::Protocol(protocol));
@@ -171,7 +164,6 @@ impl NodeInfo {
             grpc: grpc.to_owned(),
             region: text(REGION)?.parse().map_err(|_| NodeInfoError::Bad(REGION))?,
             shared_store: pairs.get(STORE).map(|id| id.parse().map_err(|_| NodeInfoError::Bad(STORE))).transpose()?,
-            capabilities: Capabilities::from_keys(|key| is_on(key).unwrap_or(false)),
             version: text(VERSION)?.to_owned(),
             protocol,
             draining: is_on(DRAINING)? && !is_unwritable,
@@ -271,8 +263,7 @@ mod tests {
             grpc: "relay-1.internal:7443".into(),
             region: "eu-west".parse().unwrap(),
             shared_store: Some("pg-1".parse().unwrap()),
-            capabilities: Capabilities::from_keys(|_| true),
-            version: "0.1.0".into(),
+            version: "0.5.0".into(),
             protocol: PROTOCOL,
             draining: true,
             unwritable: false,
@@ -302,15 +293,13 @@ mod tests {
     }
 
     #[test]
-    fn earlier_releases_take_a_node_that_cannot_write_for_one_that_drains() {
+    fn a_node_that_cannot_write_is_told_from_one_that_drains() {
         for (draining, unwritable) in [(false, false), (true, false), (false, true), (true, true)] {
             let mut pairs = info().to_pairs();
             pairs.extend(Standing { draining, unwritable }.to_pairs().map(|(key, value)| (key.into(), value.into())));
             let now = read(&pairs).unwrap();
             assert_eq!((now.draining, now.unwritable), (draining, unwritable && !draining));
             assert_eq!(read(&now.to_pairs()).as_ref(), Ok(&now));
-            pairs.retain(|(key, _)| key != UNWRITABLE);
-            assert_eq!(read(&pairs).unwrap().draining, now.declines_ownership());
         }
     }
 
@@ -342,6 +331,7 @@ mod tests {
             read(&pairs)
         };
         assert_eq!(read(&[]), Err(NodeInfoError::Unknown));
+        assert!(matches!(with("version", "0.4.0"), Err(NodeInfoError::Outdated(_))));
         assert_eq!(with("protocol", "99"), Err(NodeInfoError::Protocol(99)));
         assert_eq!(with("protocol", "new"), Err(NodeInfoError::Bad("protocol")));
         assert_eq!(with("region", "two words"), Err(NodeInfoError::Bad("region")));

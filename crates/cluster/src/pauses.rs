@@ -3,8 +3,8 @@
 //! learns from the owner nodes what it has missed.
 //!
 //! After two seconds of silence the other nodes take this one for dead, and stop sending to it. When it runs again, each of
-//! them leaves its view for a moment, and older releases for a few heartbeats. Until they are back, a node that is missing
-//! from its view counts as silent, not as gone.
+//! them leaves its view for a moment. Until they are back, a node that is missing from its view counts as silent, not
+//! as gone.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -12,7 +12,7 @@ use super::links::AskError;
 use super::proto::reply;
 use waystation_domain::clock::Millis;
 
-/// The text of the `Failed` reply for a stall. Older releases treat it like any other failure.
+/// The text of the `Failed` reply for a stall.
 const REASON: &str = "its database does not answer";
 
 /// The database of this node does not answer.

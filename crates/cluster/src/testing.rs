@@ -124,10 +124,6 @@ impl FederationClient for FakeClient {
         None
     }
 
-    fn takes_copies(&self, _: &ClusterName) -> Option<bool> {
-        Some(false)
-    }
-
     fn tenant(&self, _: Caller) -> Option<Tenant> {
         None
     }

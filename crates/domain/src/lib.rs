@@ -6,6 +6,7 @@
 //! | [`ids`], [`principal`], [`address`] | the ids of nodes and clients, and the address under which a client is counted |
 //! | [`mailbox`], [`offload`] | the keys, order and quotas of blobs, and how many to move to other clusters |
 //! | [`placement`] | which nodes own a key |
+//! | [`release`], [`previous_release`] | which releases may run beside this one, and what the last one reads on the wire |
 //! | [`clock`] | timestamps and epochs |
 //! | [`limits`], [`fair_share`], [`key_counts`] | fixed limits, and how users share what runs short |
 //! | [`spelling`], [`text`], [`causes`] | reads values as people type them, and makes text and errors fit to print |
@@ -20,7 +21,9 @@ pub mod limits;
 pub mod mailbox;
 pub mod offload;
 pub mod placement;
+pub mod previous_release;
 pub mod principal;
+pub mod release;
 pub mod spelling;
 pub mod text;
 

@@ -54,18 +54,6 @@ impl FederatedCluster {
         }
         known.truncate(MAX_KEYS);
     }
-
-    /// Whether the caller seems to be a node of this cluster that runs an older release, which publishes no key. To
-    /// open a link, it must state a member of the cluster. Its other calls state only names, and so does release 0.2.1.
-    fn has_older_node(&self, caller: &Hello, beside_link: bool) -> bool {
-        let Some(known) = self.hello() else { return false };
-        let names = Names::of(caller);
-        let has_names = names.is_like(&Names::of(&known))
-            || self.report().is_some_and(|report| report.identities.contains(&names.to_string()));
-        let is_member = known.members.is_empty() || caller.members.first().is_some_and(|it| known.members.contains(it));
-        let lacks_keys = known.keys.len() / size_of::<KeyDigest>() < known.members.len().max(1);
-        lacks_keys && has_names && (beside_link || is_member)
-    }
 }
 
 impl Inner {
@@ -77,13 +65,8 @@ impl Inner {
     }
 
     /// Refuses and reports a caller that is not listed.
-    pub(super) fn check_listed(
-        &self,
-        hello: &Hello,
-        shown: &PresentedCertificates,
-        beside_link: bool,
-    ) -> Result<(), Status> {
-        let Some(name) = self.unlisted(hello, shown, beside_link) else { return Ok(()) };
+    pub(super) fn check_listed(&self, hello: &Hello, shown: &PresentedCertificates) -> Result<(), Status> {
+        let Some(name) = self.unlisted(shown) else { return Ok(()) };
         let detail = format!(
             "{name:?} calls as {}, but no listed cluster has vouched for its key: if it may read and delete all \
              blobs, add its URL to RELAY_FEDERATION_PEERS or {name:?} to RELAY_FEDERATION_CALLERS",
@@ -100,10 +83,9 @@ impl Inner {
     }
 
     /// Returns once a caller may no longer be served, because its certificate has lapsed or the list has changed.
-    pub(super) async fn dismissed(&self, hello: &Hello, shown: &PresentedCertificates) -> Rejected {
+    pub(super) async fn dismissed(&self, shown: &PresentedCertificates) -> Rejected {
         let mut changes = self.changes.subscribe();
-        let unlisted =
-            async { while self.unlisted(hello, shown, true).is_none() && changes.changed().await.is_ok() {} };
+        let unlisted = async { while self.unlisted(shown).is_none() && changes.changed().await.is_ok() {} };
         tokio::select! {
             rejected = self.invalidated(Side::Called, shown) => rejected,
             () = unlisted => Rejected::new(UNLISTED, "this cluster is no longer listed there"),
@@ -111,15 +93,13 @@ impl Inner {
     }
 
     /// If the caller must not be served, returns the entry of `RELAY_FEDERATION_CALLERS` that would allow it.
-    fn unlisted(&self, hello: &Hello, shown: &PresentedCertificates, beside_link: bool) -> Option<String> {
+    fn unlisted(&self, shown: &PresentedCertificates) -> Option<String> {
         let ClusterAuth::Certificates(..) = self.settings.auth else { return None };
         // Authentication refuses a certificate that cannot be read.
         let certificate = RelayCertificate::read(shown.leaf()?)?;
         let (config, entries, key) = (&self.settings.config, self.entries(), certificate.key.to_string());
         let allows = |name: &String| name == "*" || *name == key || certificate.relays().any(|relay| relay == name);
-        let vouches = |entry: &Arc<FederatedCluster>| {
-            entry.keys.lock().contains(&certificate.key) || entry.has_older_node(hello, beside_link)
-        };
+        let vouches = |entry: &Arc<FederatedCluster>| entry.keys.lock().contains(&certificate.key);
         let lists_nobody = config.peers.is_empty() && config.callers.is_empty() && entries.is_empty();
         let is_served = lists_nobody || config.callers.iter().any(allows) || entries.iter().any(vouches);
         (!is_served).then(|| certificate.relays().next().unwrap_or(&key).to_owned())

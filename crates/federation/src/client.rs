@@ -144,10 +144,6 @@ impl FederationClient for Federation {
         self.names(has_said).pop().or_else(|| self.names(has_reported).pop())
     }
 
-    fn takes_copies(&self, cluster: &ClusterName) -> Option<bool> {
-        Some(self.cluster(cluster).ok()?.hello()?.is_current())
-    }
-
     fn tenant(&self, caller: Caller) -> Option<Tenant> {
         Some(self.inner.inbound.get(caller)?.tenant)
     }

@@ -172,11 +172,6 @@ impl FederatedCluster {
         self.state.lock().hello.as_ref().map(Names::of)
     }
 
-    /// Whether the node that answered last understands all that this release may send.
-    pub fn is_current(&self) -> bool {
-        self.state.lock().hello.as_ref().is_some_and(Hello::is_current)
-    }
-
     pub fn report(&self) -> Option<Arc<Report>> {
         self.state.lock().report.clone()
     }

@@ -27,7 +27,6 @@ use super::read_limits::{Admission, BATCH_LIMIT, ClusterCodec, LimitedBody, OnTo
 use super::transport::TransportInfo;
 use waystation_cluster::quota::Tenant;
 use waystation_config::PeerUrl;
-use waystation_security::relay_certificate::RelayCertificate;
 
 const LINK: PathAndQuery = PathAndQuery::from_static("/waystation.federation.v1.Federation/Link");
 
@@ -156,12 +155,7 @@ async fn open(inner: &Arc<Inner>, entry: &FederatedCluster, route: Route) -> Res
     let origin = &transport.origin;
     inner.admit(Side::Calling, &hello, &origin.shown, false).await?;
     entry.learn_keys(&hello.keys);
-    // An older release vouches for nobody, but the node that has answered is certainly listed.
-    if let Some(certificate) = origin.shown.leaf().and_then(RelayCertificate::read) {
-        entry.learn_keys(&certificate.key.0);
-    }
     let tenant = inner.settings.auth.tenant(origin.address, &origin.shown);
     admission.admit(BATCH_LIMIT, &inner.inbound.reading, &tenant);
-    queue.adapt_to(&hello);
     Ok(Dialled { address, hello, queue, answers, transport, tenant })
 }

@@ -42,13 +42,9 @@ impl fmt::Display for Names {
     }
 }
 
-/// Whether two hellos come from one cluster: their names match, and they share a member. An older release lists no
-/// members, so its cluster is recognised only when the same relay answers.
+/// Whether two hellos come from one cluster: their names match, and they share a member.
 pub fn is_same_cluster(one: &Hello, other: &Hello) -> bool {
-    let shares_a_node = match one.members.is_empty() || other.members.is_empty() {
-        true => one.relay_id == other.relay_id,
-        false => one.members.iter().any(|member| other.members.contains(member)),
-    };
+    let shares_a_node = one.members.iter().any(|member| other.members.contains(member));
     shares_a_node && Names::of(one).is_like(&Names::of(other))
 }
 

@@ -84,6 +84,8 @@ use waystation_cluster::view::Member;
 use waystation_config::FederationConfig;
 use waystation_domain::ids::{ClusterId, NodeId, Region};
 use waystation_domain::limits::MAX_PUBLIC_URL_BYTES;
+use waystation_domain::previous_release::FEDERATION_REVISION;
+use waystation_domain::release::Outdated;
 use waystation_observe::log_limiter::LogLimiter;
 use waystation_observe::metrics::{Metrics, count};
 use waystation_outbound::Outbound;
@@ -109,9 +111,6 @@ use tunnel::Tunnels;
 
 /// The version of the protocol between clusters.
 pub const PROTOCOL: u32 = 1;
-
-/// The revision of the protocol that this release understands. Revisions add to a version without breaking it.
-const REVISION: u32 = 1;
 
 /// Lower bound of [`Inner::bulk_timeout`].
 const MIN_BULK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -235,13 +234,6 @@ impl Federation {
     }
 }
 
-impl Hello {
-    /// Whether the sender understands all that this release may send.
-    fn is_current(&self) -> bool {
-        self.revision >= REVISION
-    }
-}
-
 impl Inner {
     /// The message in which this node introduces itself.
     fn hello(&self) -> Hello {
@@ -253,7 +245,7 @@ impl Inner {
             region: settings.region.to_string(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             public_url: settings.config.public_url.clone().unwrap_or_default(),
-            revision: REVISION,
+            revision: FEDERATION_REVISION,
             instance: settings.instance.clone(),
             ..Hello::default()
         }
@@ -298,6 +290,12 @@ impl Inner {
 
     /// Checks a hello. Returns the relay id, or the reason for rejecting it.
     fn check_hello(&self, hello: &Hello) -> Result<NodeId, String> {
+        if hello.version.len() > MAX_VERSION_BYTES || hello.public_url.len() > MAX_PUBLIC_URL_BYTES {
+            return Err("its release or URL is too long".to_owned());
+        }
+        if let Some(outdated) = Outdated::of(&hello.version) {
+            return Err(outdated.to_string());
+        }
         if hello.protocol != PROTOCOL {
             return Err(format!("it speaks protocol {}, not {PROTOCOL}: upgrade the older cluster", hello.protocol));
         }
@@ -305,9 +303,6 @@ impl Inner {
         let [Ok(relay), Ok(_), Ok(_)] = named else {
             return Err("its relay, cluster or region id is malformed".to_owned());
         };
-        if hello.version.len() > MAX_VERSION_BYTES || hello.public_url.len() > MAX_PUBLIC_URL_BYTES {
-            return Err("its release or URL is too long".to_owned());
-        }
         if hello.members.len() > MAX_MEMBERS || !(hello.instance.is_empty() || hello.instance.parse::<NodeId>().is_ok())
         {
             return Err("its instance or its list of nodes is malformed".to_owned());

@@ -12,7 +12,7 @@ use tonic::{Status, Streaming};
 
 use super::Inner;
 use super::progress::{Progress, TRANSFER_LIMIT};
-use super::proto::{Hello, OffloadPart};
+use super::proto::OffloadPart;
 use super::transport::TransportInfo;
 use waystation_cluster::proto::{MailMoveOutcome, MailMoved, MailMoving};
 use waystation_cluster::quota::Permit;
@@ -39,19 +39,17 @@ pub type Answers = ReceiverStream<Result<MailMoved, Status>>;
 pub fn answer(
     inner: &Arc<Inner>,
     permit: Permit,
-    hello: Hello,
     TransportInfo { origin, progress, .. }: TransportInfo,
     parts: Streaming<OffloadPart>,
 ) -> Answers {
     let (sender, receiver) = mpsc::channel(MAX_WAITING_ANSWERS);
-    let (shown, takes_progress) = (origin.shown, hello.is_current());
     let (inner, stop) = (inner.clone(), inner.supervisor.token());
     inner.clone().supervisor.spawn_quiet(async move {
         let read = async {
             tokio::select! {
                 read = read(&inner, parts, &progress, &sender) => read,
-                never = show_progress(&progress, &sender), if takes_progress => match never {},
-                rejected = inner.dismissed(&hello, &shown) => Err(Status::permission_denied(rejected.detail)),
+                never = show_progress(&progress, &sender) => match never {},
+                rejected = inner.dismissed(&origin.shown) => Err(Status::permission_denied(rejected.detail)),
             }
         };
         if let Some(Err(status)) = stop.run_until_cancelled(read).await {

@@ -204,9 +204,7 @@ impl<'a> LinkUp<'a> {
     /// Begins now; ends when this is dropped.
     fn begin(inner: &'a Arc<Inner>, cluster: &'a FederatedCluster) -> Self {
         SideChannel::open(inner, cluster, Traffic::Pulls(0));
-        if cluster.is_current() {
-            SideChannel::open(inner, cluster, Traffic::SmallPulls);
-        }
+        SideChannel::open(inner, cluster, Traffic::SmallPulls);
         inner.cluster.federation.handlers().for_each(|service| service.cluster_up(&cluster.name));
         Self { inner, cluster }
     }

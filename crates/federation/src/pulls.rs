@@ -29,8 +29,7 @@ use waystation_cluster::proto::PullPage;
 
 const PULL: PathAndQuery = PathAndQuery::from_static("/waystation.federation.v1.Federation/Pull");
 
-/// Most pages that this node reads at once, and most small ones beside them. It is half of what older releases
-/// allow a caller.
+/// Most pages that this node reads at once, and most small ones beside them.
 const MAX_PULLS: usize = 64;
 
 /// The main connection counts as busy with this many pages in flight, or when a page has taken this much longer than a
@@ -117,7 +116,7 @@ pub async fn pull(
 ) -> Result<PullPage, AskError> {
     let pulls = &cluster.pulls;
     let on = |traffic| attempt(inner, cluster, traffic, &request, timeout);
-    if cluster.is_current() && pulls.is_busy(cluster.round_trip()) {
+    if pulls.is_busy(cluster.round_trip()) {
         match on(Traffic::SmallPulls).await? {
             Err(status) if status.code() == Code::FailedPrecondition => {}
             answer => return Ok(answer?),

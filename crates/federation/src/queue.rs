@@ -11,13 +11,12 @@ use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOw
 
 use super::frames::{is_outcome, lane_of};
 use super::lanes::{Lanes, SMALL_BYTES};
-use super::proto::{Batch, Frame, Hello, frame::Body};
+use super::proto::{Batch, Frame, frame::Body};
 use super::read_limits::BATCH_BYTES;
 use waystation_cluster::links::queue::{FrameBuffer, FrameQueue};
 use waystation_cluster::links::{LinkRefused, QUEUE_BYTES};
 use waystation_observe::metrics::Metrics;
 use waystation_runtime::budget::Budget;
-use waystation_runtime::level::Level;
 
 /// Memory that a frame uses besides its own bytes.
 const FRAME_OVERHEAD_BYTES: usize = 128;
@@ -46,14 +45,13 @@ impl FrameBuffer for Batch {
 pub struct Queue {
     frames: Arc<FrameQueue<Batch>>,
     pacing: Arc<Mutex<Pacing>>,
-    queued: Level,
     metrics: Arc<Metrics>,
     _open: Arc<DropGuard>,
 }
 
 #[derive(Default)]
 struct Pacing {
-    /// `None` if the other side does not accept pieces, or the link has ended.
+    /// `None` once the link has ended.
     lanes: Option<Lanes>,
     /// The number of received pieces whose confirmation has not been queued yet.
     unconfirmed: u32,
@@ -68,9 +66,9 @@ impl Queue {
         let frames = Arc::new(FrameQueue::new(QUEUE_BYTES, queued.clone()));
         let open = CancellationToken::new();
         let dropped = Box::pin(open.clone().cancelled_owned());
-        let pacing = Arc::<Mutex<Pacing>>::default();
+        let pacing = Arc::new(Mutex::new(Pacing { lanes: Some(Lanes::new(queued)), ..Pacing::default() }));
         let batches = Batches { frames: frames.clone(), pacing: pacing.clone(), dropped, metrics: metrics.clone() };
-        (Self { frames, pacing, queued, metrics, _open: Arc::new(open.drop_guard()) }, batches)
+        (Self { frames, pacing, metrics, _open: Arc::new(open.drop_guard()) }, batches)
     }
 
     /// Like [`Queue::new`], outside any node's memory budget.
@@ -102,11 +100,6 @@ impl Queue {
         pushed.inspect_err(|refused| {
             self.metrics.drop_one("federation", if *refused == LinkRefused::Full { "full" } else { "gone" });
         })
-    }
-
-    /// Sends large frames in pieces from now on, if the other side's hello shows that it can reassemble them.
-    pub fn adapt_to(&self, hello: &Hello) {
-        self.pacing.lock().lanes = hello.is_current().then(|| Lanes::new(self.queued.clone()));
     }
 
     /// Records that the other side reads pages on several connections, which together carry more than this one.

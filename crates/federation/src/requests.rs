@@ -55,10 +55,10 @@ pub async fn read(
     tokio::select! {
         () = receive => {}
         () = progress.silent(Duration::from_millis(hello.timeout_ms.into())), if hello.timeout_ms > 0 => {}
-        never = inner.send_reports(&queue), if hello.is_current() => match never {},
+        never = inner.send_reports(&queue) => match never {},
         () = inner.report_capacity(&queue) => {}
         () = inner.disconnect_on_drain(&queue) => {}
-        _ = inner.dismissed(&hello, &origin.shown) => {}
+        _ = inner.dismissed(&origin.shown) => {}
         () = stop.cancelled() => {}
     }
     drop(link);
@@ -145,7 +145,6 @@ async fn answer_owners(inner: Arc<Inner>, caller: Caller, ask: u64, query: Owner
 async fn place_rows(inner: Arc<Inner>, caller: Caller, ask: u64, moved: proto::MoveRows) {
     let reply = match inner.cluster.services.rows.get() {
         Some(handler) => handler.place_rows(moved).await,
-        // The caller would take any other error for a release that does not know the frame.
         None => pending_requests::busy(),
     };
     inner.inbound.reply(caller, ask, reply);

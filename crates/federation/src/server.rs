@@ -32,7 +32,6 @@ use waystation_cluster::links::stream::NodeStream;
 use waystation_cluster::proto::{CircuitPart, PullPage, circuit_part::Part};
 use waystation_cluster::quota::{CallingRelay, Permit, Permits, Tenant};
 use waystation_config::FederationAuth;
-use waystation_domain::mailbox::MailboxKey;
 use waystation_security::federation_tls::handshake_error_label;
 use waystation_security::quota::Quota;
 
@@ -157,7 +156,6 @@ impl Federation for Service {
             return Err(Status::unavailable("this node has left service"));
         }
         let (queue, outgoing) = Queue::new(inner.metrics.clone(), inner.cluster.links.budget());
-        queue.adapt_to(&hello);
         if spread_pages {
             queue.expect_spread_pages();
         }
@@ -174,17 +172,10 @@ impl Federation for Service {
 
     async fn pull(&self, request: Request<PullRequest>) -> Result<Response<PullPage>, Status> {
         let (requester, PullRequest { hello, node, what, small_only }) = Requester::of(request);
-        let (hello, CallingRelay(tenant, _)) = self.admit(hello, &requester, true).await?;
+        let (_, CallingRelay(tenant, _)) = self.admit(hello, &requester, true).await?;
         let permit = self.permit("pulls", &self.inner.inbound.pulls, &tenant)?;
         let store = node.parse().map_err(|_| Status::invalid_argument("no node"))?;
         let mut what = what.ok_or_else(|| Status::invalid_argument("no request"))?;
-        // An older release does not check whether its client also owns the mailbox in this cluster, so check it here.
-        if !hello.is_current()
-            && let Ok(mailbox) = what.mailbox[..].try_into().map(MailboxKey)
-            && self.inner.cluster.copies.has_other_owner_at(&Names::of(&hello).to_string(), &mailbox)
-        {
-            return Err(Status::unavailable("this cluster gives the mailbox to another key"));
-        }
         // A request by position need not have a byte limit.
         let asked = if what.bytes == 0 && !what.at.is_empty() { LARGE_PAGE_BYTES } else { what.bytes };
         let wanted = asked.min(if small_only { SMALL_PAGE_BYTES } else { LARGE_PAGE_BYTES });
@@ -208,10 +199,10 @@ impl Federation for Service {
     async fn offload(&self, request: Request<Streaming<OffloadPart>>) -> Result<Response<Self::OffloadStream>, Status> {
         let (requester, mut parts) = Requester::of(request);
         let hello = self.first(&requester, &mut parts).await?.and_then(|part| part.hello);
-        let (hello, CallingRelay(tenant, _)) = self.admit(hello, &requester, true).await?;
+        let (_, CallingRelay(tenant, _)) = self.admit(hello, &requester, true).await?;
         let permit = self.permit("offers", &self.inner.inbound.offers, &tenant)?;
         requester.admission.admit(OFFER_LIMIT, &self.inner.inbound.reading, &tenant);
-        Ok(Response::new(offload::answer(&self.inner, permit, hello, requester.transport, parts)))
+        Ok(Response::new(offload::answer(&self.inner, permit, requester.transport, parts)))
     }
 
     type CircuitStream = BoxStream<'static, Result<CircuitPart, Status>>;
@@ -219,7 +210,7 @@ impl Federation for Service {
     async fn circuit(&self, request: Request<Streaming<CircuitCall>>) -> Result<Response<Self::CircuitStream>, Status> {
         let (requester, mut calls) = Requester::of(request);
         let CircuitCall { hello, part } = self.first(&requester, &mut calls).await?.unwrap_or_default();
-        let (hello, relay @ CallingRelay(tenant, _)) = self.admit(hello, &requester, true).await?;
+        let (_, relay @ CallingRelay(tenant, _)) = self.admit(hello, &requester, true).await?;
         let of_relay = self.relay_circuits.take_one(relay.clone(), RELAY_CIRCUITS);
         let of_relay = of_relay.ok_or_else(|| self.quota_exceeded("circuits", &tenant))?;
         let of_tenant = self.permit("circuits", &self.inner.inbound.circuits, &tenant)?;
@@ -234,7 +225,7 @@ impl Federation for Service {
         let outgoing = window.0.outgoing(parts).map(Ok).boxed();
         let incoming = calls.map(|call| Ok(call?.part.unwrap_or_default()));
         let inner = self.inner.clone();
-        let invalidated = async move { drop(inner.dismissed(&hello, &requester.transport.origin.shown).await) };
+        let invalidated = async move { drop(inner.dismissed(&requester.transport.origin.shown).await) };
         // Data that is still to be sent after a circuit has ended counts for its caller too, so the response keeps the
         // permit.
         let permit = Arc::new((of_relay, of_tenant));
@@ -264,7 +255,7 @@ impl Service {
         let origin = &requester.transport.origin;
         // This comes first, so that a stranger's key is not trusted on first use. An own node only gets a hello.
         if self.inner.check_hello(&hello).is_ok() && (beside_link || !self.inner.is_own(&hello)) {
-            self.inner.check_listed(&hello, &origin.shown, beside_link)?;
+            self.inner.check_listed(&hello, &origin.shown)?;
         }
         let admitted = self.inner.admit(Side::Called, &hello, &origin.shown, beside_link).await;
         let relay = admitted.map_err(|rejected| Status::permission_denied(rejected.detail))?;

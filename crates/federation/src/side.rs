@@ -21,7 +21,7 @@ use super::progress::{GaveUp, Progress};
 use super::proto::Ping;
 use super::read_limits::ClusterCodec;
 
-/// A gRPC method that no release implements. Every release rejects it at once, which makes it usable as a ping.
+/// A gRPC method that does not exist. A node rejects it at once, which makes it usable as a ping.
 const PROBE: PathAndQuery = PathAndQuery::from_static("/waystation.federation.v1.Federation/Probe");
 
 /// The HTTP/2 window of the connection for pages. It costs no memory, because pages are read as they arrive. If the

@@ -38,7 +38,7 @@ pub struct ClusterStatus {
     pub last_error_at: Millis,
     /// Whether the URL has a link of its own, is a standby, or leads to this cluster.
     pub role: Role,
-    /// Its report, while the link is up. Older releases send none.
+    /// Its report, while the link is up.
     pub report: Option<Arc<Report>>,
     /// A warning for each setting or key in which that cluster differs from this one.
     pub warnings: Vec<String>,

@@ -55,7 +55,6 @@ macro_rules! kinds_of_work {
     ($($work:ident = $name:literal, $failure:literal, $fault:ident, [$($causes:expr),*];)+) => {
         /// A kind of work that a node does for clients.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        #[non_exhaustive]
         pub enum Work {
             $(#[doc = concat!("When it fails, ", $failure, ".")] $work,)+
         }

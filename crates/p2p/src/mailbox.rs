@@ -36,7 +36,6 @@ const WINDOW_BYTES: usize = 256 << 10;
 pub type PeerStream = Compat<libp2p::Stream>;
 
 /// A mailbox stream that a peer has opened.
-#[non_exhaustive]
 pub struct Opened {
     /// The peer's connection.
     pub connection: Arc<Connection>,

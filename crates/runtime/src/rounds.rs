@@ -18,7 +18,6 @@ pub struct Rounds {
 
 /// A round that has ended.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Round {
     /// When it began.
     pub begun: Instant,

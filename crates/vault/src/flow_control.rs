@@ -13,7 +13,6 @@ use tokio::time::Instant;
 
 use super::frames;
 use super::vaults::Vaults;
-use waystation_cluster::capabilities::Capability;
 use waystation_cluster::proto::{Done, ReserveMemory, frame::Body, reply};
 use waystation_domain::ids::{NodeRun, RequestId, VaultId};
 use waystation_runtime::budget::{Acquire, Budget, Direction, SMALL_BYTES};
@@ -64,14 +63,11 @@ impl FlowControl {
         }
     }
 
-    /// Returns the agent's node and the request's record, if that is another node and its release supports
-    /// reservations.
+    /// Returns the agent's node and the request's record, if that is another live node.
     fn destination(&self, vault: &VaultId, request: &RequestId) -> Option<(NodeRun, RecordId)> {
         let (node, id) = self.vaults.with_known(vault.as_str(), |state, _| state.remote_origin(request))??;
         let view = self.vaults.context.cluster.nodes();
-        view.others()
-            .any(|member| member.run == node && member.info.has(Capability::ReservesMemory))
-            .then_some((node, id))
+        view.others().any(|member| member.run == node).then_some((node, id))
     }
 
     /// Queues for the memory that another node asks for, and replies. Each vault has its own account in the budget, so

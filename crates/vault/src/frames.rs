@@ -160,8 +160,7 @@ pub fn refused(to: &Remote, vault: &VaultId, request: &RequestId, id: RecordId, 
         Refusal::Full => (Reason::Full, Duration::ZERO),
         Refusal::Expired => (Reason::Expired, Duration::ZERO),
         Refusal::NotConnected(_) => (Reason::NotConnected, Duration::ZERO),
-        // Another cluster would take `NotHere` for the vault's absence. Older releases ignore the wait, and give agents
-        // the same code.
+        // Another cluster would take `NotHere` for the vault's absence.
         Refusal::Unavailable if matches!(to, Remote::Caller(_)) => (Reason::Full, UNAVAILABLE_WAIT),
         // The other reasons concern only this node and say nothing about the vault.
         _ => (Reason::NotHere, Duration::ZERO),

@@ -11,7 +11,6 @@ use waystation_cluster::index::Topic;
 use waystation_cluster::presence::Located;
 use waystation_cluster::proto::{Done, Find, Notify, frame::Body};
 use waystation_cluster::remote::Remote;
-use waystation_domain::clock::Epoch;
 use waystation_domain::ids::{NodeRun, RequestId, VaultId};
 use waystation_domain::principal::{Liveness, Principal};
 use waystation_platform::time;
@@ -53,8 +52,7 @@ impl Vaults {
         let (found, mut reports) = self.context.federation.find_vault(&vault).await;
         self.with_known(vault.as_str(), |state, context| state.handle_federation_lookup(found, context));
         while let Some((cluster, rank)) = reports.next().await {
-            // Older releases give no epoch.
-            if rank.0 > Liveness::Waiting && rank.1 != Epoch::default() {
+            if rank.0 > Liveness::Waiting {
                 self.with_known(vault.as_str(), |state, context| state.handle_rank_in(&cluster, rank, context));
             }
         }

@@ -191,7 +191,7 @@ impl Polling {
     }
 
     /// Fetches requests from the node with the polling session. `None` if the session is not there, or the node does
-    /// not reply; older releases never do.
+    /// not reply.
     async fn fetch_from(
         &self,
         node: &NodeRun,

@@ -99,7 +99,7 @@ impl Vaults {
 
     /// The vault has registered at `node`: hands its records over.
     pub fn handle_adopt(self: &Arc<Self>, node: &NodeRun, adopt: &Adopt) -> Adopted {
-        let liveness = convert::liveness_from(adopt.standing());
+        let liveness = convert::liveness_from(adopt.standing()).unwrap_or(Liveness::Live);
         let epoch = Epoch(adopt.epoch);
         let node = Remote::Node(node.clone());
         let handover = self

@@ -89,7 +89,6 @@ fn signed_text(index: u32, nonce_and_box: &[u8]) -> Vec<u8> {
 
 /// All that a recipient needs to fetch and decrypt a file. Its texts are the sender's, and may hold any character.
 #[derive(Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Pointer {
     /// The id, which identifies the attachment together with its sender.
     pub id: AttachmentId,

@@ -71,7 +71,6 @@ impl fmt::Display for MessageId {
 
 /// The meaning of a message's data. Other kinds, such as the receipts of the JavaScript library, are unreadable here.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Kind {
     /// The data is the application's.
     Message = 0,
@@ -182,7 +181,6 @@ impl Sealer {
 
 /// Why a blob holds no chunk for this recipient.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Unreadable {
     /// The version or the kind is unknown, the blob is too short, or its pointer is invalid.
     #[error("it is not a message in a format that this version knows")]

@@ -6,8 +6,7 @@
 //!
 //! Datagrams are sealed with ChaCha20-Poly1305 (RFC 8439) under a key that only nodes of the cluster have. Everything
 //! before the ciphertext is authenticated too. Some networks drop IP fragments, so a long payload is split into parts
-//! with the same message number, which [`Reassembler`] reassembles. Earlier releases read two parts at most: see
-//! [`Accepts`].
+//! with the same message number, which [`Reassembler`] reassembles.
 //!
 //! While the cluster secret is rotated, nodes seal with one key and open with two: see [`Sealer::with_secondary`].
 //!
@@ -25,6 +24,7 @@ use aws_lc_rs::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use sha2::{Digest, Sha256};
 
 use waystation_domain::ids::ClusterId;
+use waystation_domain::previous_release::GOSSIP_MESSAGE_NUMBER;
 
 pub use reassembler::Reassembler;
 
@@ -43,24 +43,11 @@ const PART_BYTES: usize = UNFRAGMENTED_BYTES - HEADER_BYTES - TAG_BYTES;
 /// Most parts of a payload.
 const MAX_PARTS: usize = MAX_PAYLOAD_BYTES.div_ceil(PART_BYTES);
 
-/// The message number of a payload in one part, by which its sender says [`Accepts::ManyParts`]. Earlier releases put a
-/// random number there, and ignore it.
-const ACCEPTS_MANY: [u8; 4] = *b"many";
-
 const MAGIC: [u8; 2] = [0x57, 0xa7];
 const VERSION: u8 = 1;
 const NONCE_BYTES: usize = 12;
 const HEADER_BYTES: usize = 2 + 1 + 4 + NONCE_BYTES + 4 + 1 + 1;
 const TAG_BYTES: usize = 16;
-
-/// Into how many parts a payload for a node may be split.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Accepts {
-    /// Two, however long they are. Every release reads these.
-    TwoParts,
-    /// As many as it takes for none to need IP fragments.
-    ManyParts,
-}
 
 /// Reasons to drop a datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -114,18 +101,6 @@ pub struct Part {
     pub by_secondary: bool,
 }
 
-impl Part {
-    /// What the sender accepts, if this part tells. All releases send payloads in two parts.
-    #[must_use]
-    pub fn sender_accepts(&self) -> Option<Accepts> {
-        match self.parts {
-            1 if self.message != ACCEPTS_MANY => Some(Accepts::TwoParts),
-            2 => None,
-            _ => Some(Accepts::ManyParts),
-        }
-    }
-}
-
 /// Seals and opens the datagrams of one cluster.
 pub struct Sealer {
     key: LessSafeKey,
@@ -158,28 +133,19 @@ impl Sealer {
         Ok(Self { secondary: Some(aead(key)?), ..self })
     }
 
-    /// Seals `payload` into datagrams for a node that `accepts` them. `nonce` must return a new random number at each
+    /// Seals `payload` into datagrams that need no IP fragments. `nonce` must return a new random number at each
     /// call.
     ///
     /// # Errors
     /// [`SealError`] if the payload is too long.
-    pub fn seal(
-        &self,
-        payload: &[u8],
-        accepts: Accepts,
-        mut nonce: impl FnMut() -> [u8; 12],
-    ) -> Result<Vec<Vec<u8>>, SealError> {
+    pub fn seal(&self, payload: &[u8], mut nonce: impl FnMut() -> [u8; 12]) -> Result<Vec<Vec<u8>>, SealError> {
         if payload.len() > MAX_PAYLOAD_BYTES {
             return Err(SealError::TooLong(payload.len()));
         }
         if payload.len() <= PART_BYTES {
-            return Ok(vec![self.seal_part(payload, nonce(), ACCEPTS_MANY, 0, 1)?]);
+            return Ok(vec![self.seal_part(payload, nonce(), GOSSIP_MESSAGE_NUMBER, 0, 1)?]);
         }
-        // Halves need no fragments for twice as long as a whole payload.
-        let parts = payload.chunks(match accepts {
-            Accepts::TwoParts => payload.len().div_ceil(2),
-            Accepts::ManyParts => PART_BYTES,
-        });
+        let parts = payload.chunks(PART_BYTES);
         let count = u8::try_from(parts.len()).map_err(|_| SealError::TooLong(payload.len()))?;
         let [a, b, c, d, ..] = nonce();
         (0..count).zip(parts).map(|(index, part)| self.seal_part(part, nonce(), [a, b, c, d], index, count)).collect()
@@ -252,8 +218,6 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    const MANY: Accepts = Accepts::ManyParts;
-
     fn sealer(key: u8, cluster: &str) -> Sealer {
         Sealer::new(&[key; 32], &cluster.parse().unwrap()).unwrap()
     }
@@ -276,41 +240,33 @@ mod tests {
     #[test]
     fn a_long_payload_travels_in_datagrams_that_need_no_fragments_in_any_order() {
         let (sealer, payload) = (sealer(1, "c"), (0..MAX_PAYLOAD_BYTES).map(|at| (at % 251) as u8).collect::<Vec<_>>());
-        let parts = sealer.seal(&payload, MANY, nonces()).unwrap();
+        let parts = sealer.seal(&payload, nonces()).unwrap();
         assert!(parts.iter().all(|part| part.len() <= UNFRAGMENTED_BYTES));
         let (mut reassembler, now) = (Reassembler::default(), Instant::now());
         let payloads = parts.iter().rev().filter_map(|part| reassembler.add(sender(), sealer.open(part).unwrap(), now));
         assert_eq!(payloads.collect::<Vec<_>>(), [payload]);
-        assert!(sealer.seal(&vec![9; MAX_PAYLOAD_BYTES + 1], MANY, nonces()).is_err());
+        assert!(sealer.seal(&vec![9; MAX_PAYLOAD_BYTES + 1], nonces()).is_err());
     }
 
     #[test]
-    fn earlier_releases_get_two_parts_at_most() {
-        for (bytes, count) in [(0, 1), (PART_BYTES, 1), (PART_BYTES + 1, 2), (5000, 2), (MAX_PAYLOAD_BYTES, 2)] {
-            let parts = sealer(1, "c").seal(&vec![9; bytes], Accepts::TwoParts, nonces()).unwrap();
-            assert!(parts.len() == count && parts.iter().all(|part| part.len() <= MAX_DATAGRAM_BYTES), "{bytes}");
+    fn a_payload_in_two_long_halves_is_read() {
+        let (sealer, payload) = (sealer(1, "c"), vec![9; MAX_PAYLOAD_BYTES]);
+        let (mut reassembler, mut whole) = (Reassembler::default(), None);
+        for (index, half) in (0..).zip(payload.chunks(MAX_PAYLOAD_BYTES.div_ceil(2))) {
+            let datagram = sealer.seal_part(half, [index; 12], [2; 4], index, 2).unwrap();
+            whole = reassembler.add(sender(), sealer.open(&datagram).unwrap(), Instant::now());
         }
-    }
-
-    #[test]
-    fn a_datagram_tells_what_its_sender_accepts() {
-        let sealer = sealer(1, "c");
-        let told = |datagram: &[u8]| sealer.open(datagram).unwrap().sender_accepts();
-        let sent = |bytes, accepts| told(&sealer.seal(&vec![9; bytes], accepts, nonces()).unwrap()[0]);
-        assert_eq!([sent(10, Accepts::TwoParts), sent(5000, MANY)], [Some(MANY); 2]);
-        assert_eq!(sent(5000, Accepts::TwoParts), None);
-        let of_earlier_release = sealer.seal_part(b"hello", [1; 12], [2; 4], 0, 1).unwrap();
-        assert_eq!(told(&of_earlier_release), Some(Accepts::TwoParts));
+        assert_eq!(whole, Some(payload));
     }
 
     #[test]
     fn each_rejection_has_its_reason() {
         let ours = sealer(1, "c");
-        let open = |from: &Sealer| ours.open(&from.seal(b"hello", MANY, nonces()).unwrap()[0]);
+        let open = |from: &Sealer| ours.open(&from.seal(b"hello", nonces()).unwrap()[0]);
         assert_eq!(open(&sealer(1, "d")), Err(Rejected::ClusterId));
         assert_eq!(open(&sealer(2, "c")), Err(Rejected::Seal));
         assert_eq!(ours.open(b"GET / HTTP/1.1"), Err(Rejected::Malformed));
-        let mut later = ours.seal(b"hello", MANY, nonces()).unwrap().remove(0);
+        let mut later = ours.seal(b"hello", nonces()).unwrap().remove(0);
         later[2] = 2;
         assert_eq!(ours.open(&later), Err(Rejected::Version));
         later.truncate(HEADER_BYTES + TAG_BYTES - 1);
@@ -322,7 +278,7 @@ mod tests {
         let (old, new) = (|| sealer(1, "c"), || sealer(2, "c"));
         let (before, after) = (old().with_secondary(&[2; 32]).unwrap(), new().with_secondary(&[1; 32]).unwrap());
         let opened = |by: &Sealer, from: &Sealer| {
-            by.open(&from.seal(b"hello", MANY, nonces()).unwrap()[0]).map(|part| (part.payload, part.by_secondary))
+            by.open(&from.seal(b"hello", nonces()).unwrap()[0]).map(|part| (part.payload, part.by_secondary))
         };
         assert_eq!(opened(&old(), &before), Ok((b"hello".to_vec(), false)), "a node that knows one key reads it");
         assert_eq!(opened(&before, &after), Ok((b"hello".to_vec(), true)));
@@ -337,7 +293,7 @@ mod tests {
             let mut payload = payload;
             payload.resize(payload.len() + long * 63_500, 5);
             let (sealer, mut reassembler, mut whole) = (sealer(1, "c"), Reassembler::default(), None);
-            for datagram in sealer.seal(&payload, MANY, nonces()).unwrap() {
+            for datagram in sealer.seal(&payload, nonces()).unwrap() {
                 whole = reassembler.add(sender(), sealer.open(&datagram).unwrap(), Instant::now());
             }
             prop_assert_eq!(whole, Some(payload));
@@ -346,7 +302,7 @@ mod tests {
         #[test]
         fn a_flipped_bit_is_rejected(payload in prop::collection::vec(any::<u8>(), 0..100), at: prop::sample::Index) {
             let sealer = sealer(1, "c");
-            let mut datagram = sealer.seal(&payload, MANY, nonces()).unwrap().remove(0);
+            let mut datagram = sealer.seal(&payload, nonces()).unwrap().remove(0);
             let bit = at.index(datagram.len() * 8);
             datagram[bit / 8] ^= 1 << (bit % 8);
             prop_assert!(sealer.open(&datagram).is_err());
@@ -357,7 +313,7 @@ mod tests {
             let sealer = sealer(1, "c");
             let mut bytes = bytes;
             if as_ours {
-                let real = sealer.seal(b"", MANY, nonces()).unwrap().remove(0);
+                let real = sealer.seal(b"", nonces()).unwrap().remove(0);
                 let head = bytes.len().min(7);
                 bytes[..head].copy_from_slice(&real[..head]);
             }

@@ -81,9 +81,6 @@ fn remarks(cluster: &Peer) -> Vec<String> {
     if cluster.problems_left_out > 0 {
         lines.push(format!("and {} more problems", cluster.problems_left_out));
     }
-    if cluster.state() == PeerState::Up && !cluster.reports {
-        lines.push("its problems and settings are not known, because one side runs an earlier release".to_owned());
-    }
     lines.extend(cluster.warnings.iter().map(|warning| format!("warning: {warning}")));
     lines
 }

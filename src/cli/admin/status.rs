@@ -10,8 +10,8 @@ use super::unknown::Counts;
 use super::{AdminCli, print_json, problems};
 use waystation_admin::names::label;
 use waystation_admin::proto::{
-    Attachments, ClusterStatusRequest, ClusterStatusResponse, ListMetricsRequest, MoveIn, NodeMetrics,
-    NodeStatusRequest, NodeStatusResponse, Phase,
+    Attachments, ClusterStatusRequest, ClusterStatusResponse, ListMetricsRequest, ListProblemsRequest, MoveIn,
+    NodeMetrics, NodeStatusRequest, NodeStatusResponse, Phase,
 };
 
 /// The gauge that is 1 while a node can use its database. The console reads it too.
@@ -22,7 +22,7 @@ impl AdminCli {
     pub(super) async fn status(&mut self) -> anyhow::Result<()> {
         let node = self.client.node_status(NodeStatusRequest {}).await?.into_inner();
         let cluster = self.client.cluster_status(ClusterStatusRequest {}).await?.into_inner();
-        let problems = self.problems().await?;
+        let problems = self.client.list_problems(ListProblemsRequest {}).await?.into_inner();
         if self.json {
             return print_json(&json!({ "node": node.json(), "cluster": cluster, "problems": problems }));
         }
@@ -30,12 +30,11 @@ impl AdminCli {
         for (name, value) in [node_lines(&node), cluster_lines(&cluster), store_lines(&node), databases].concat() {
             say!("{name:<11} {}", printable(&value));
         }
-        problems.iter().for_each(problems::print);
+        problems::print(&problems);
         Ok(())
     }
 
-    /// Returns a line for each database, if this node uses PostgreSQL and its cluster has several databases. Returns no
-    /// lines for an older release, which cannot list the metrics.
+    /// Returns a line for each database, if this node uses PostgreSQL and its cluster has several databases.
     async fn database_lines(&mut self, node: &NodeStatusResponse) -> Lines {
         if node.store.as_ref().is_none_or(|store| store.backend != "postgres") {
             return Lines::new();
@@ -78,7 +77,7 @@ fn node_lines(node: &NodeStatusResponse) -> Lines {
     let waiting = known("blobs", format!("{} blobs wait", node.blobs));
     let waiting = waiting.as_deref().unwrap_or("number of waiting blobs unknown");
     let stored = known("blob_bytes", bytes(node.blob_bytes)).unwrap_or_else(|| "unknown".to_owned());
-    let quota = known("blob_bytes_max", format!(" of {}", bytes(node.blob_bytes_max))).unwrap_or_default();
+    let quota = format!(" of {}", bytes(node.blob_bytes_max));
     let attached = node.attachments.filter(|attached| attached.count > 0);
     let attached =
         attached.map(|attached| format!(", of which {}", describe_attachments(attached))).unwrap_or_default();
@@ -87,7 +86,7 @@ fn node_lines(node: &NodeStatusResponse) -> Lines {
         ("node", format!("{} {}, {state}", node.node_id, node.version)),
         ("up for", duration(Duration::from_secs(node.uptime_secs))),
         ("clients at", format!("{}, {} WebSockets", node.listen, node.websockets)),
-        ("admission", if node.admission.is_empty() { "unknown".to_owned() } else { node.admission.clone() }),
+        ("admission", node.admission.clone()),
         ("vaults", format!("{}, {} requests wait for a response", node.vaults, node.pending_requests)),
         ("mailboxes", format!("{} sessions, {waiting}", node.mailbox_sessions)),
         ("peers", format!("{p2p_connections} libp2p connections, {reservations} reservations, {circuits} circuits")),

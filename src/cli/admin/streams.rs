@@ -170,12 +170,9 @@ impl AdminCli {
     }
 }
 
-/// Checks that the process stays up after the drain if it was told to `stay`: earlier versions ignore that.
+/// Checks that the process stays up after the drain if it was told to `stay`.
 fn check_stay(stay: bool, status: &DrainStatusResponse) -> anyhow::Result<()> {
-    ensure!(
-        status.stays || !stay,
-        "the node drains, and its process ends then: its version does not know --stay, or a signal has told it to end"
-    );
+    ensure!(status.stays || !stay, "the node drains, and its process ends then: a signal has told it to end");
     Ok(())
 }
 

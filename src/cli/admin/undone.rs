@@ -64,10 +64,6 @@ pub(super) fn left(status: &DrainStatusResponse) -> String {
     }
     let mut kinds: Vec<_> = status.records_left_by_kind.iter().map(|(kind, count)| (kind.as_str(), *count)).collect();
     kinds.sort_unstable();
-    if kinds.is_empty() && status.records_left > 0 {
-        // Older releases name no kinds.
-        kinds.push(("records", status.records_left));
-    }
     if status.blobs_left > 0 || kinds.is_empty() {
         kinds.insert(0, ("blobs", status.blobs_left));
     }
@@ -83,9 +79,9 @@ mod tests {
         let done = DrainStatusResponse { evacuates: true, ..DrainStatusResponse::default() };
         assert_eq!(done.undone(), None);
         assert!(DrainStatusResponse { unfinished: true, ..done.clone() }.undone().is_some());
-        let older = DrainStatusResponse { blobs_left: 2, records_left: 3, ..done };
-        assert!(older.undone().unwrap().contains("2 blobs, 3 records are still"));
-        let named = DrainStatusResponse { records_left_by_kind: [("nonces".to_owned(), 3)].into(), ..older };
+        let records_left_by_kind = [("nonces".to_owned(), 3)].into();
+        let named = DrainStatusResponse { blobs_left: 2, records_left: 3, records_left_by_kind, ..done };
+        assert!(named.undone().unwrap().contains("2 blobs, 3 nonces are still"));
         assert_eq!(left(&DrainStatusResponse { blobs_left: 0, ..named }), "3 nonces");
     }
 }

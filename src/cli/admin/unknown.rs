@@ -23,12 +23,7 @@ pub(super) trait Counts: Serialize {
 
 impl Counts for NodeStatusResponse {
     fn unknown(&self) -> &'static [&'static str] {
-        match (self.store_error.is_empty(), self.blob_bytes_max) {
-            (true, _) => &[],
-            // Earlier releases also report a quota of zero when they cannot read the counts.
-            (false, 0) => &["blobs", "blob_bytes", "blob_bytes_max"],
-            (false, _) => &["blobs", "blob_bytes"],
-        }
+        if self.store_error.is_empty() { &[] } else { &["blobs", "blob_bytes"] }
     }
 }
 

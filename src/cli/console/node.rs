@@ -4,14 +4,13 @@ use std::time::Duration;
 
 use anyhow::Context;
 use tokio::sync::Mutex;
-use tonic::{Code, Response, Status};
+use tonic::Code;
 
 use super::series;
 use crate::cli::admin::{Client, Connector, Target, describe, is_changed};
 use waystation_admin::proto::{
-    ClusterStatusRequest, DescribeNodeRequest, DescribeNodeResponse, GetConfigRequest, ListMailboxesRequest,
-    ListMembersRequest, ListMetricsRequest, ListMetricsResponse, ListPeersRequest, ListProblemsRequest,
-    ListProblemsResponse, ListSessionsRequest, Member, NodeStatusRequest, Peer,
+    ClusterStatusRequest, DescribeNodeRequest, DescribeNodeResponse, ListMembersRequest, ListMetricsRequest,
+    ListMetricsResponse, ListPeersRequest, ListProblemsRequest, ListProblemsResponse, Member, Peer,
 };
 use waystation_domain::causes::with_causes;
 
@@ -24,10 +23,7 @@ pub struct Reading {
     pub cluster_id: String,
     pub members: Vec<Member>,
     pub metrics: ListMetricsResponse,
-    /// Whether the node runs a release without `ListMetrics`, so that `metrics` has only a few gauges of its own.
-    pub is_older: bool,
-    /// `None` from a node of a release that lists none.
-    pub problems: Option<ListProblemsResponse>,
+    pub problems: ListProblemsResponse,
     pub federated: Vec<Peer>,
 }
 
@@ -57,10 +53,9 @@ impl AdminPort {
         reading
     }
 
-    /// Reads the sessions, mailboxes and changed settings of a node. If the called node cannot describe itself, it is
-    /// asked with calls that all releases have.
-    pub async fn describe(&self, node_id: &str, is_self: bool) -> Result<DescribeNodeResponse, String> {
-        let mut description = self.explained(self.try_describe(node_id, is_self)).await?;
+    /// Reads the sessions, mailboxes and changed settings of a node.
+    pub async fn describe(&self, node_id: &str) -> Result<DescribeNodeResponse, String> {
+        let mut description = self.explained(self.try_describe(node_id)).await?;
         if let Some(config) = &mut description.config {
             config.settings.retain(is_changed);
         }
@@ -97,50 +92,18 @@ impl AdminPort {
             for_problems.list_problems(ListProblemsRequest {}),
             for_peers.list_peers(ListPeersRequest {}),
         );
-        let mut reading = Reading {
-            cluster_id,
-            members: members?.into_inner().members,
-            problems: if_offered(problems)?,
-            federated: if_offered(peers)?.unwrap_or_default().peers,
-            ..Reading::default()
+        let federated = match peers {
+            // Federation is switched off.
+            Err(status) if status.code() == Code::FailedPrecondition => Vec::new(),
+            peers => peers?.into_inner().peers,
         };
-        match if_offered(metrics)? {
-            Some(metrics) => reading.metrics = metrics,
-            None => {
-                let status = client.node_status(NodeStatusRequest {}).await?;
-                reading.metrics.nodes.push(series::gauges_of(status.into_inner()));
-                reading.is_older = true;
-            }
-        }
-        Ok(reading)
+        let (members, metrics, problems) =
+            (members?.into_inner().members, metrics?.into_inner(), problems?.into_inner());
+        Ok(Reading { cluster_id, members, metrics, problems, federated })
     }
 
-    async fn try_describe(&self, node_id: &str, is_self: bool) -> anyhow::Result<DescribeNodeResponse> {
+    async fn try_describe(&self, node_id: &str) -> anyhow::Result<DescribeNodeResponse> {
         let mut client = self.connection().await?.client;
-        let described = client.describe_node(DescribeNodeRequest { node_id: node_id.to_owned() }).await;
-        if described.is_ok() || !is_self {
-            return match described {
-                Err(status) if status.code() == Code::Unimplemented => {
-                    anyhow::bail!("the console's node runs an earlier release, which describes only itself")
-                }
-                described => Ok(described?.into_inner()),
-            };
-        }
-        Ok(DescribeNodeResponse {
-            sessions: Some(client.list_sessions(ListSessionsRequest::default()).await?.into_inner()),
-            mailboxes: Some(client.list_mailboxes(ListMailboxesRequest::default()).await?.into_inner()),
-            // Earlier releases have no senders to show.
-            senders: None,
-            config: Some(client.get_config(GetConfigRequest {}).await?.into_inner()),
-        })
-    }
-}
-
-/// Returns `None` for a call that the node's release lacks, or whose service is switched off.
-fn if_offered<T>(answer: Result<Response<T>, Status>) -> Result<Option<T>, Status> {
-    match answer {
-        Ok(response) => Ok(Some(response.into_inner())),
-        Err(status) if matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition) => Ok(None),
-        Err(status) => Err(status),
+        Ok(client.describe_node(DescribeNodeRequest { node_id: node_id.to_owned() }).await?.into_inner())
     }
 }

@@ -35,8 +35,7 @@ struct Overview {
     /// When the node last answered; zero if it never has.
     read_ms: u64,
     cluster_id: String,
-    is_older: bool,
-    problems: Option<ListProblemsResponse>,
+    problems: ListProblemsResponse,
     #[serde(flatten)]
     roster: Roster,
     #[serde(skip)]
@@ -56,7 +55,6 @@ impl Overview {
         self.history.add(now, reading.metrics.nodes);
         self.read_ms = now.0;
         self.cluster_id = reading.cluster_id;
-        self.is_older = reading.is_older;
         self.problems = reading.problems;
     }
 }
@@ -103,14 +101,15 @@ impl Poller {
 
     /// Returns the sessions, mailboxes and changed settings of a node of the map, or the `error` that prevents it.
     pub async fn describe(&self, node_id: &str) -> Value {
-        let is_self = self.overview.borrow().roster.is_self(node_id);
-        let Some(is_self) = is_self else { return json!({ "error": "this node is not in the cluster now" }) };
+        if !self.overview.borrow().roster.is_live(node_id) {
+            return json!({ "error": "this node is not in the cluster now" });
+        }
         let mut descriptions = self.descriptions.lock().await;
         descriptions.retain(|_, (called, _)| called.elapsed() < DESCRIPTION_LIFETIME);
         if let Some((_, answer)) = descriptions.get(node_id) {
             return answer.clone();
         }
-        let answer = match self.port.describe(node_id, is_self).await {
+        let answer = match self.port.describe(node_id).await {
             Ok(description) => json!(description),
             Err(error) => json!({ "error": error }),
         };

@@ -41,7 +41,7 @@ struct Node {
     is_self: bool,
     /// `None` unless the node has sent its metrics.
     usage: Option<Usage>,
-    /// `None` unless the node has sent its metrics, and runs a release that has these.
+    /// `None` unless the node has sent its metrics.
     vitals: Option<Vitals>,
     /// The cores that the process has used since the reading before.
     cores: Option<f64>,
@@ -93,7 +93,7 @@ impl Roster {
             }
         }
         let most = nodes.len() + MAX_ABSENT;
-        let problems = reading.problems.iter().flat_map(|list| &list.problems);
+        let problems = reading.problems.problems.iter();
         let lost = problems.filter(|problem| problem.kind == Kind::NodeLost.name());
         let lost = lost.map(|problem| absent_node(problem.subject.clone(), State::Down, Millis(problem.since_ms)));
         let vanished = self.nodes.drain(..).filter(|node| now.since(node.last_live) < SPAN).map(|node| {
@@ -113,10 +113,9 @@ impl Roster {
         self.federated = regions.map(|cluster| federated(cluster, &reading.metrics.nodes)).collect();
     }
 
-    /// Returns whether the live node with this id is the one that the console calls; `None` if there is no such node.
-    pub fn is_self(&self, id: &str) -> Option<bool> {
-        let node = self.nodes.iter().find(|node| node.id == id && !matches!(node.state, State::Left | State::Down));
-        node.map(|node| node.is_self)
+    /// Whether a live node has this id.
+    pub fn is_live(&self, id: &str) -> bool {
+        self.nodes.iter().any(|node| node.id == id && !matches!(node.state, State::Left | State::Down))
     }
 }
 
@@ -130,7 +129,7 @@ fn live_node(member: &Member, reading: &Reading, now: Millis) -> Node {
         (false, false) => State::Serving,
     };
     // A node that sends no metrics still gossips its broken links, some seconds later.
-    let problems = reading.problems.iter().flat_map(|list| &list.problems);
+    let problems = reading.problems.problems.iter();
     let gossiped = problems.filter(|problem| problem.kind == Kind::LinkDown.name());
     let gossiped = gossiped.filter(|problem| problem.node_ids.contains(&member.node_id));
     Node {
@@ -142,7 +141,7 @@ fn live_node(member: &Member, reading: &Reading, now: Millis) -> Node {
         usage: metrics.map(usage),
         vitals,
         cores: None,
-        unlinked: match metrics.filter(|_| !reading.is_older) {
+        unlinked: match metrics {
             Some(metrics) => metrics.unlinked_nodes.clone(),
             None => gossiped.map(|problem| problem.subject.clone()).collect(),
         },
@@ -183,7 +182,7 @@ mod tests {
         let member = |&(id, draining): &(&str, bool)| Member { node_id: id.to_owned(), draining, ..Member::default() };
         let problem = |id: &&str| Problem { kind: "node_lost".into(), subject: (*id).to_owned(), ..Problem::default() };
         let problems = ListProblemsResponse { problems: lost.iter().map(problem).collect(), ..Default::default() };
-        Reading { members: members.iter().map(member).collect(), problems: Some(problems), ..Reading::default() }
+        Reading { members: members.iter().map(member).collect(), problems, ..Reading::default() }
     }
 
     fn states(roster: &Roster) -> Vec<(&str, State)> {
@@ -199,7 +198,7 @@ mod tests {
             states(&roster),
             [("a", State::Serving), ("b", State::Left), ("c", State::Down), ("d", State::Down)]
         );
-        assert_eq!(["a", "b", "z"].map(|id| roster.is_self(id)), [Some(false), None, None]);
+        assert_eq!(["a", "b", "z"].map(|id| roster.is_live(id)), [true, false, false]);
         roster.update(Millis(0).plus(SPAN), &reading(&[("a", false)], &["d"]));
         assert_eq!(states(&roster), [("a", State::Serving), ("d", State::Down)]);
     }

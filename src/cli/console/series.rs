@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::cli::admin::DATABASE_UP;
-use waystation_admin::proto::{NodeMetrics, NodeStatusResponse};
+use waystation_admin::proto::NodeMetrics;
 
 const WEBSOCKETS: &str = "waystation_edge_websockets";
 const P2P_CONNECTIONS: &str = "waystation_p2p_connections";
@@ -94,36 +94,9 @@ pub fn is_on_database(node: &NodeMetrics) -> bool {
     node.values.keys().any(|series| series.starts_with(STORE_INFO) && series.contains(r#"backend="postgres""#))
 }
 
-/// Returns the bytes in the node's store, if it knows them. Earlier releases repeat their last count during an outage.
+/// Returns the bytes in the node's store, if it knows them.
 pub fn stored_bytes(node: &NodeMetrics) -> Option<f64> {
-    let is_cut_off = is_on_database(node) && node.values.get(DATABASE_UP) == Some(&0.0);
-    node.values.get(STORED_BYTES).copied().filter(|_| !is_cut_off)
-}
-
-/// Returns the gauges that the status of a node has, for releases without `ListMetrics`.
-pub fn gauges_of(status: NodeStatusResponse) -> NodeMetrics {
-    let is_readable = status.store_error.is_empty();
-    let mut gauges = vec![
-        (WEBSOCKETS, status.websockets),
-        (P2P_CONNECTIONS, status.p2p_connections),
-        (ALLOCATIONS, status.allocations),
-        (CIRCUITS, status.circuits),
-        (RESERVATIONS, status.reservations),
-        (DATABASE_UP, is_readable.into()),
-    ];
-    if is_readable {
-        gauges.extend([(STORED_BYTES, status.blob_bytes), (MAX_STORED_BYTES, status.blob_bytes_max)]);
-    }
-    let info = status.store.as_ref().map(|store| format!("{STORE_INFO}{{backend=\"{}\"}}", store.backend));
-    gauges.extend(info.as_deref().map(|series| (series, 1)));
-    NodeMetrics {
-        store_id: status.store.map_or_else(|| status.node_id.clone(), |store| store.id),
-        node_id: status.node_id,
-        generation: status.generation,
-        values: gauges.into_iter().map(|(name, value)| (name.to_owned(), value as f64)).collect(),
-        unlinked_nodes: Vec::new(),
-        vitals: None,
-    }
+    node.values.get(STORED_BYTES).copied()
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@
 //! | file | content |
 //! |---|---|
 //! | `kinds` | the kinds of rows, and where each goes |
-//! | `rows` | reads rows; their form for other clusters and for older releases |
+//! | `rows` | reads rows; their form for other clusters |
 //! | `send` | finds the receivers, and has them confirm rows |
 //! | `receive` | stores the rows of other nodes and clusters |
 
@@ -33,7 +33,7 @@ use super::last_database;
 use super::stores::Stores;
 use kinds::{BINDINGS, Kind, Placement, Rule};
 use rows::Cursor;
-use send::{Target, does_store_stay, keep_newer};
+use send::{Target, does_store_stay};
 use waystation_cluster::Cluster;
 use waystation_cluster::proto::StoredRecord;
 use waystation_cluster::proto::row::Row;
@@ -124,7 +124,7 @@ impl Evacuation {
             let mut present = self.nodes_in_service();
             let may_be_last = self.mailbox.staying_nodes().load(Ordering::Relaxed) == 0;
             if present.is_empty() && may_be_last && begun.elapsed() >= JOIN_MARGIN {
-                present = self.clusters_in_service().await;
+                present = self.clusters_in_service();
             }
             if present != targets {
                 (targets, passes, least) = (present, Passes::new(), u64::MAX);
@@ -182,7 +182,7 @@ impl Evacuation {
         if !does_store_stay(&targets) {
             let (key, Record { value, expires }) = self.mailbox.evacuated_record();
             let row = Row::Record(StoredRecord { key, value, expires_ms: expires.map(|at| at.0) });
-            targets.retain(|target| !target.is_cluster() && !target.is_older);
+            targets.retain(|target| !target.is_cluster());
             self.deliver(vec![row], Placement::Everywhere, &mut targets).await;
         }
     }
@@ -190,9 +190,8 @@ impl Evacuation {
     /// Offers everything once that the targets may lack. Returns the stage of the kind that is furthest behind.
     async fn round(&self, targets: &[Target], passes: &mut Passes, is_closed: bool) -> Stage {
         let bindings = self.pass(BINDINGS, targets, passes, true).await;
-        // Blobs do not wait for bindings that will never move: those of a damaged disk, and those for an older cluster.
-        let is_hopeless = (bindings.is_none() && !self.cluster.is_store_shared())
-            || targets.iter().all(|target| target.is_cluster() && target.is_older);
+        // Blobs do not wait for the bindings of a damaged disk, which will never move.
+        let is_hopeless = bindings.is_none() && !self.cluster.is_store_shared();
         let may_move = !targets.is_empty() && (bindings > Some(Stage::Open) || is_hopeless);
         let blobs = self.blobs(targets, may_move).await;
         let mut stage = blobs.min(bindings.unwrap_or(Stage::Open));
@@ -230,7 +229,6 @@ impl Evacuation {
 
     async fn offer_all(&self, kind: Kind, rule: Rule, mut targets: Vec<Target>) -> Result<(u64, Stage), StoreError> {
         let is_crossing = targets.iter().any(Target::is_cluster);
-        let is_taken = rows::has_older_frame(kind) || kind == Kind::Unknown || keep_newer(&mut targets);
         let mut cursor = Cursor::default();
         let receivers = targets.len();
         let mut left = 0;
@@ -238,11 +236,6 @@ impl Evacuation {
         while let Some(mut page) = self.next_rows(kind, &mut cursor).await? {
             if is_crossing {
                 page = page.into_iter().filter_map(rows::crossing).collect();
-            }
-            if !is_taken && !page.is_empty() {
-                // Nodes of two releases run side by side during an upgrade, and evacuations worked without these then.
-                tracing::warn!("the receivers run an older release, which takes no {}: going on without", rule.name);
-                break;
             }
             let offered = page.len() as u64;
             let refused = self.deliver(page, rule.placement, &mut targets).await;

@@ -7,7 +7,6 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, try_join_all};
 
 use super::kinds::Kind;
-use super::send::keep_newer;
 use super::{Evacuation, rows};
 use waystation_cluster::claims::bindings;
 use waystation_cluster::links::RowHandler;
@@ -45,9 +44,6 @@ impl Evacuation {
         }
         for (kind, rows) in by_kind {
             let (Some(rule), mut nodes) = (kind.rule(), self.nodes_in_service()) else { continue };
-            if !rows::has_older_frame(kind) {
-                keep_newer(&mut nodes);
-            }
             if self.deliver(rows, rule.placement, &mut nodes).await > 0 {
                 return Err(format!("no node of its cluster has stored the {}", rule.name));
             }

@@ -8,7 +8,7 @@ use super::kinds::Kind;
 use waystation_cluster::claims::bindings;
 use waystation_cluster::convert;
 use waystation_cluster::proto::row::Row;
-use waystation_cluster::proto::{MailEntry, MailPurge, SharedRecord, StoreShared, StoredRecord, frame::Body};
+use waystation_cluster::proto::{MailEntry, SharedRecord, StoredRecord};
 use waystation_cluster::replicated_records::{self, Reach, Rules};
 use waystation_domain::placement::KeyHash;
 use waystation_platform::time;
@@ -109,23 +109,6 @@ pub fn crossing(row: Row) -> Option<Row> {
             Row::Entry(MailEntry { there: Bytes::new(), destination: Bytes::new(), ack_pending: false, ..entry })
         }),
         row => Some(row),
-    }
-}
-
-/// Whether older releases have a frame for rows of this kind.
-pub fn has_older_frame(kind: Kind) -> bool {
-    matches!(kind, Kind::Records(RecordKind::Binding | RecordKind::Replicated | RecordKind::Purge))
-}
-
-/// The frame by which a node of an older release gets a row.
-pub fn older_frame(row: Row) -> Option<Body> {
-    match row {
-        Row::Binding(bound) => Some(Body::Bound(bound)),
-        Row::Replicated(record) => Some(Body::StoreShared(StoreShared { record: Some(record) })),
-        Row::Record(record) if RecordKind::of(&record.key) == Some(RecordKind::Purge) => {
-            Some(Body::MailPurge(MailPurge::decode(record.value).unwrap_or_default()))
-        }
-        Row::Record(_) | Row::Entry(_) => None,
     }
 }
 

@@ -3,12 +3,10 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use futures::{TryStreamExt, stream};
 use tokio::time::Instant;
 
 use super::kinds::{Kind, Placement};
 use super::{Evacuation, rows};
-use waystation_cluster::capabilities::Capability;
 use waystation_cluster::federation_api::ClusterName;
 use waystation_cluster::links::{AskError, LinkRefused};
 use waystation_cluster::proto::row::Row;
@@ -25,15 +23,10 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a federated cluster, which may first wait for a node of its own in vain.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Most requests in flight to an older release, which gets one for each row: a quarter of what a cluster answers at once.
-const OLDER_REQUESTS: usize = 64;
-
 /// A receiver of rows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Target {
     pub address: Address,
-    /// Whether it runs a release without [`MoveRows`].
-    pub is_older: bool,
     /// Whether it has the store of this node, and so keeps that in service.
     pub shares_store: bool,
 }
@@ -66,25 +59,17 @@ impl Evacuation {
         let serves = |node: &&Member| !node.info.draining && (serves_here || node.run != view.me);
         let target = |node: &Member| Target {
             address: Address::Node(node.run.clone(), node.hash),
-            is_older: !node.info.has(Capability::TakesRows),
             shares_store: view.shares_store(node),
         };
         view.members.values().filter(serves).map(target).collect()
     }
 
     /// The federated clusters that are linked and do not drain.
-    pub(super) async fn clusters_in_service(&self) -> Vec<Target> {
+    pub(super) fn clusters_in_service(&self) -> Vec<Target> {
         let clusters = self.cluster.federation.client.get().map(|client| client.storage_capacities());
         let mut names: Vec<_> = clusters.into_iter().flatten().map(|(name, _)| name).collect();
         names.sort();
-        let probe = async |name| {
-            let address = Address::Cluster(name);
-            // An older release refuses the frame, even without rows.
-            let is_older =
-                matches!(self.ask(&address, Body::MoveRows(MoveRows::default())).await, Err(AskError::Failed(_)));
-            Target { address, is_older, shares_store: false }
-        };
-        join_all(names.into_iter().map(probe).collect::<Vec<_>>()).await
+        names.into_iter().map(|name| Target { address: Address::Cluster(name), shares_store: false }).collect()
     }
 
     /// Sends each row to the targets of its placement, and returns how many rows none has confirmed. A target that fails
@@ -116,11 +101,6 @@ impl Evacuation {
         match &target.address {
             _ if rows.is_empty() => Ok(()),
             Address::Node(run, _) if *run == self.cluster.me => self.store(rows).await.map_err(AskError::Failed),
-            address if target.is_older => {
-                let rows = self.convert_purges(address, rows).await?;
-                let frames: Vec<_> = rows.into_iter().filter_map(rows::older_frame).map(Ok).collect();
-                stream::iter(frames).try_for_each_concurrent(OLDER_REQUESTS, |frame| self.ask(address, frame)).await
-            }
             address => {
                 let rows = self.convert_purges(address, rows).await?;
                 let rows = rows.into_iter().map(|row| proto::Row { row: Some(row) }).collect();
@@ -159,8 +139,6 @@ impl Evacuation {
         };
         match reply {
             reply::Body::Done(_) => Ok(()),
-            reply::Body::Binding(stored) if !stored.key.is_empty() => Ok(()),
-            // An older node stores a binding only once its own view makes it an owner.
             _ => Err(AskError::Failed("it has not stored a row".to_owned())),
         }
     }
@@ -198,14 +176,6 @@ fn shares(rows: &[Row], placement: Placement, targets: &[Target], view: &View) -
         chosen.into_iter().for_each(|at| shares[at].push(number));
     }
     shares
-}
-
-/// Keeps the targets that can take rows of a kind for which older releases have no frame. Returns false if there were
-/// only others.
-pub fn keep_newer(targets: &mut Vec<Target>) -> bool {
-    let had_any = !targets.is_empty();
-    targets.retain(|target| !target.is_older);
-    !had_any || !targets.is_empty()
 }
 
 /// Whether one of these nodes keeps the store of this one in service. Only the replicated tables have to move then.

@@ -28,7 +28,7 @@ impl AdmissionCheck {
             self.published = text;
         }
         let differing = membership.admission_of_others().into_iter().filter_map(|(node, theirs)| {
-            let warning = &first_difference(&own, &theirs?)?.warning;
+            let warning = &first_difference(&own, &theirs)?.warning;
             Some((node.to_string(), format!("compared with {node}, {warning}")))
         });
         // Only nodes that require tokens report a difference, so that the subject of the problem is the open node,

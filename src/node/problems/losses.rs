@@ -157,8 +157,8 @@ impl LossReport {
             let report = match published.run == *self.membership.me() {
                 true => self.own_statement().map_or(StoreReport::NotYet, StoreReport::Stated),
                 false => {
-                    self.ledger.merge_text(published.text.as_deref().unwrap_or_default(), now);
-                    StoreReport::read(published.text.as_deref())
+                    self.ledger.merge_text(&published.text, now);
+                    StoreReport::read(&published.text)
                 }
             };
             let run = LiveRun { run: published.run.generation.0, shares_store: published.is_shared, report };

@@ -71,8 +71,9 @@ impl ProblemReport {
             let fails_all_clients = self.metrics.work.assess(problems, now);
             let listed = problems.list();
             if let Some(federation) = &self.federation {
-                let others = self.membership.problems_of_others().into_iter().filter_map(|(_, published)| published);
-                federation.share_problems(others.flat_map(|of_node| of_node.problems).chain(listed.clone()).collect());
+                let others = self.membership.problems_of_others().into_iter();
+                federation
+                    .share_problems(others.flat_map(|(_, of_node)| of_node.problems).chain(listed.clone()).collect());
             }
             let is_unfit = fails_all_clients || writability.is_unwritable() || listed.iter().any(turns_clients_away);
             self.stand_in.update(&self.membership, is_unfit, now).await;

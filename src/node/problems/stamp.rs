@@ -1,7 +1,7 @@
 //! The stamp that identifies a store on disk. By it the cluster notices when a node comes back with a different store,
 //! or with an older copy of its store.
 //!
-//! The stamp is a file in RocksDB's directory. Earlier releases ignore it, and backups do not include it.
+//! The stamp is a file in RocksDB's directory. Backups do not include it.
 
 use std::fs;
 use std::io;

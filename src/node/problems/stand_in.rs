@@ -1,8 +1,7 @@
 //! Takes a node that cannot serve its clients out of the load balancer, but only while another node can replace it.
 //!
 //! A healthy node that is in service gossips which services it offers. Such a node is always ready, so the nodes of a
-//! cluster never all become unready in favour of each other. Nodes of earlier releases gossip no offer, and so replace
-//! no node.
+//! cluster never all become unready in favour of each other.
 
 use std::sync::Arc;
 use std::time::Duration;

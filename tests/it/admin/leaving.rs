@@ -90,13 +90,13 @@ async fn a_region_that_closes_takes_no_name_from_its_owner_in_another() {
 }
 
 #[tokio::test]
-async fn a_cluster_of_an_older_release_gets_the_blobs_and_the_bindings_count_as_left() {
+async fn blobs_stay_while_the_other_cluster_refuses_their_bindings() {
     let (us, eu) = two_clusters(&[], [&[], &[]]).await;
     TestVault::registered(us.public, VAULT, 1).await.close().await;
     fill(&us, 0, 2).await;
     FakeFederation::transparent(&us).fail(|body| matches!(body, Body::MoveRows(_)));
-    assert_undone(&run(us.node().admin, EVACUATE).await, "and 1 key bindings are still");
-    assert_eq!(blobs(&eu), 2);
+    assert_undone(&run(us.node().admin, EVACUATE).await, "2 blobs, 1 key bindings");
+    assert_eq!((blobs(&us), blobs(&eu)), (2, 0));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,5 +1,5 @@
 //! A node with every kind of record moves to a new machine, the moment that this is ready. Afterwards the new store has
-//! every row of the old one. `make evacuation` runs this with 100,000 key bindings.
+//! every row of the old one. `EVACUATION_BINDINGS` sets the number of key bindings.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,4 +1,5 @@
-//! Three nodes are rolled from the last release to this version and back, under load.
+//! Three nodes are rolled from the last release to this version and back, under load, and a node that is older
+//! than that is refused.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,7 +13,7 @@ use crate::support::mailbox_load::Load;
 use crate::support::metrics::metrics_sum_to;
 use crate::support::release::{CURRENT, released};
 use crate::support::vault_load::{Balancer, Tally, VAULTS, Vaults, agents, vault};
-use crate::support::{LONG_TIMEOUT, Process, RestartableNode, until, within};
+use crate::support::{LONG_TIMEOUT, Process, RestartableNode, TestNode, until, within};
 
 /// The first vault of the load. Lower numbers belong to the names that are stored before.
 const FIRST: usize = 100;
@@ -56,4 +57,15 @@ async fn three_nodes_are_rolled_to_this_version_and_back_under_load_and_lose_not
     let (stored, answered) = (blobs.finish().await, tally.answered.load(Ordering::Relaxed));
     println!("{stored} blobs were stored and delivered, and {answered} requests answered");
     vaults.iter().for_each(|vault| vault.abort());
+}
+
+#[tokio::test]
+async fn a_node_that_meets_one_that_is_too_old_exits_before_it_serves_and_says_what_to_do() {
+    let old = TestNode::named("old", "outdated", "", &[]).await;
+    old.node().membership.announce_version("0.4.0").await;
+    let seed = old.gossip().to_string();
+    let mut new = Process::launch_with_log(&[("RELAY_CLUSTER_ID", "outdated"), ("RELAY_CLUSTER_SEEDS", &seed)]);
+    let reason = new.logged("cannot join the cluster of node old: it runs 0.4.0").await;
+    assert!(reason.contains("upgrade to 0.5.0 first, or stop all nodes"), "{reason}");
+    assert_eq!((new.line().await, new.ended().await.code()), (None, Some(64)));
 }

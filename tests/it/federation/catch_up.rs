@@ -70,6 +70,17 @@ async fn two_sites() -> ([Site; 2], [TestNode; 2]) {
     ([eu, us], nodes)
 }
 
+#[tokio::test]
+async fn a_new_region_that_has_heard_another_answers_its_very_first_client() {
+    let (eu, us) = (Site::new("eu").await, Site::new("us").await);
+    let first = eu.start(&[], &[]).await;
+    eu.admit(&first);
+    let second = us.start(&[&eu], &[PATIENT]).await;
+    // An empty region does not wait for a call that takes seconds, as it can on a busy machine.
+    let has_heard = second.node().cluster.copies.has_heard(&ClusterName(eu.balancer.url().into()));
+    assert_eq!(is_owned(&second, VAULT).await.is_ok(), has_heard);
+}
+
 async fn is_owned(node: &TestNode, vault: &str) -> Result<bool, ClaimError> {
     node.node().cluster.claims.is_owned(&Principal::vault(vault)).await
 }

@@ -75,7 +75,7 @@ async fn blocks_and_their_lifting_reach_all_regions_even_after_a_break() {
     warns(regions[0][0].node().admin, &["block", &proven_id(NEW)], "no answer").await;
     regions.heal().await;
     until("all agree", || regions.nodes().all(|node| is_blocked(node, NEW) && !is_blocked(node, OLD))).await;
-    command(&regions[0][0], &["unblock", &proven_id(OLD)]).await;
+    fails(regions[0][0].node().admin, &["unblock", &proven_id(OLD)], "no such block").await;
 }
 
 #[tokio::test]

@@ -4,10 +4,11 @@
 use serde_json::{Value, json};
 use waystation::cluster::proto::refused::Reason;
 use waystation::cluster::proto::{self, Bits, Deliver, Refused, Standing, frame::Body, reply};
+use waystation::federation::proto::{Batch, Hello};
 use waystation::platform::time::now;
 use waystation::wire::dcp::envelope::RecordId;
 
-use crate::support::fake_cluster::{FakeCluster, FakeLink, located, patient_node};
+use crate::support::fake_cluster::{FakeClient, FakeCluster, FakeLink, hello_of, located, patient_node};
 use crate::support::metrics::metric_is;
 use crate::support::vault::{key, registration};
 use crate::support::{SEED, TestAgent, TestVault, VAULT, envelope, exchange};
@@ -130,6 +131,15 @@ async fn a_registration_refused_because_of_a_cluster_is_counted_for_that_cluster
     vault.expect_error("RELAY_UNAUTHORIZED", "vault_id is already registered to a different key").await;
     let refused = format!(r#"waystation_federation_names_refused_total{{peer="{}"}}"#, cluster.url);
     metric_is(node.public, &refused, |value| value == 1.0).await;
+}
+
+#[tokio::test]
+async fn a_region_that_is_too_old_is_refused_and_told_what_to_do() {
+    let node = patient_node("", &[]).await;
+    let hello = Some(Hello { version: "0.4.0".to_owned(), ..hello_of("remote") });
+    let refusal = FakeClient::connect(&node).await.link_with(Batch { hello, frames: Vec::new() }).await.err().unwrap();
+    let text = refusal.message();
+    assert!(text.contains("it runs 0.4.0") && text.contains("upgrade to 0.5.0 first"), "{text}");
 }
 
 fn refused(sent: &Deliver) -> Refused {

@@ -4,17 +4,16 @@ use futures::future::join_all;
 use serde_json::{Value, json};
 use waystation::cluster::claims::bindings::Binding;
 use waystation::cluster::federation_api::ClusterName;
-use waystation::cluster::proto::{CopyRows, PullRequest, frame::Body, reply};
+use waystation::cluster::proto::{CopyRows, frame::Body, reply};
 use waystation::domain::clock::Epoch;
-use waystation::domain::mailbox::MailboxKey;
 use waystation::domain::principal::Principal;
-use waystation::federation::proto::{Hello, Mail, frame};
+use waystation::federation::proto::{Mail, frame};
 use waystation::observe::problems::Kind;
 
 use crate::support::admin::printed;
 use crate::support::application::Application;
 use crate::support::backends::{apply, on_both_backends};
-use crate::support::fake_cluster::{FakeLink, hello_of, narrow_connection, patient_node, pull_as};
+use crate::support::fake_cluster::{FakeLink, patient_node};
 use crate::support::fake_federation::FakeFederation;
 use crate::support::http::http;
 use crate::support::intercept::{Verdict, frames};
@@ -193,23 +192,6 @@ async fn conflicts_from_before_the_first_link_stay_and_neither_key_reads_the_mai
     assert!(listed(eu, Kind::FederationConflict).await.detail.contains("2 names"));
     let list = printed(eu.node().admin, &["peers", "conflicts"]).await;
     assert!(list.contains(VAULT) && list.contains(TOKEN), "{list}");
-}
-
-#[tokio::test]
-async fn a_region_that_is_rolled_back_gets_no_blobs_of_a_name_in_conflict() {
-    let regions = Regions::apart(&[("RELAY_CLUSTER_ID", "remote")]).await;
-    let (eu, us) = (&regions[0][0], &regions[1][0]);
-    tokio::join!(bind(eu, OWNER), bind(us, STRANGER));
-    regions.heal().await;
-    conflicts_are(eu, &names()).await;
-    let pull = async |region: &str, mailbox: &str| {
-        let of_older_release = Hello { region: region.to_owned(), ..hello_of("old") };
-        let what = PullRequest { mailbox: MailboxKey::blobs(mailbox).0.to_vec().into(), ..PullRequest::default() };
-        pull_as(of_older_release, narrow_connection(eu).await, &eu.node().cluster.store, what).await
-    };
-    assert!(pull("us", TOKEN).await.unwrap_err().message().contains("another key"));
-    pull("us", &id('b')).await.unwrap();
-    pull("ap", TOKEN).await.unwrap();
 }
 
 #[tokio::test]

@@ -75,18 +75,18 @@ async fn an_older_agent_that_names_no_vault_is_found_by_its_invite_in_another_re
 
 #[apply(on_both_backends)]
 #[tokio::test]
-async fn an_agent_gets_an_error_at_once_if_the_relay_of_its_vault_does_not_support_claims() {
+async fn an_agent_gets_an_error_at_once_if_the_relay_of_its_vault_fails() {
     let (node, [mut link]) = FakeCluster::linked_node([&mut FakeCluster::listen().await]).await;
     let sent = claim(SEED, now(), json!({"vault_id": VAULT}));
-    let older_relay = async {
+    let failing_relay = async {
         let (ask, body) = link.next().await;
         assert!(matches!(body, Body::Locate(_)), "{body:?}");
         link.reply(ask, located());
         let (ask, body) = link.next().await;
         assert!(matches!(body, Body::PairingClaim(_)), "{body:?}");
-        link.reply(ask, reply::Body::Failed("unfit_frame".to_owned()));
+        link.reply(ask, reply::Body::Failed("the store has failed".to_owned()));
     };
-    let (answer, ()) = tokio::join!(post(node.public, CLAIMS, &sent), older_relay);
+    let (answer, ()) = tokio::join!(post(node.public, CLAIMS, &sent), failing_relay);
     let error = answer.expect(503)["error"].as_str().unwrap().to_owned();
-    assert!(error.starts_with("The vault is in another region"), "{error}");
+    assert!(error.starts_with("The relay of the vault's region cannot be reached"), "{error}");
 }

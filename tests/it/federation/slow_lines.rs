@@ -11,10 +11,10 @@ use waystation::cluster::links::AskError;
 use waystation::cluster::proto::{Answer, MailMoving, OwnersQuery, Principal, PullPage, PullRequest, frame::Body};
 use waystation::config::Config;
 use waystation::domain::mailbox::MailboxKey;
-use waystation::federation::proto::{Batch, Frame, Hello, Piece, frame};
+use waystation::federation::proto::{Frame, Piece, frame};
 
 use crate::support::application::{Application, handshake};
-use crate::support::fake_cluster::{FakeClient, FakeCluster, FakeLink, hello_of, patient_node};
+use crate::support::fake_cluster::{FakeCluster, FakeLink, patient_node};
 use crate::support::federation::{FIRST_CALLER, federation_settings, is_federated, other_cluster};
 use crate::support::metrics::metric_is;
 use crate::support::{LONG_TIMEOUT, TcpProxy, TestNode, id, in_time, until};
@@ -53,11 +53,6 @@ impl Line {
         let request = PullRequest { mailbox, blobs: 64, bytes: 1 << 20, ..PullRequest::default() };
         client(&self.caller).pull(&self.name, &self.called.node().cluster.store, request, timeout)
     }
-}
-
-async fn link_with_pieces(node: &TestNode) -> FakeLink {
-    let hello = Some(Hello { revision: 1, ..hello_of("remote") });
-    FakeClient::connect(node).await.link_with(Batch { hello, frames: Vec::new() }).await.unwrap()
 }
 
 fn answer(vault: &str, bytes: usize) -> Body {
@@ -132,7 +127,7 @@ async fn both_ends_notice_a_dead_line_within_the_timeout_of_the_caller() {
 #[tokio::test]
 async fn a_small_frame_overtakes_a_large_one_unless_both_are_for_one_vault() {
     let node = patient_node("", &[]).await;
-    let mut link = link_with_pieces(&node).await;
+    let mut link = FakeLink::open(&node).await;
     let sent = [answer("busy", 2 << 20), answer("busy", 1), answer("other", 1)];
     for body in sent.clone() {
         client(&node).notify(FIRST_CALLER, &node.node().cluster.store, body).unwrap();
@@ -157,17 +152,9 @@ async fn a_small_frame_overtakes_a_large_one_unless_both_are_for_one_vault() {
 }
 
 #[tokio::test]
-async fn an_older_release_gets_large_frames_whole() {
-    let node = patient_node("", &[]).await;
-    let mut link = FakeLink::open(&node).await;
-    client(&node).notify(FIRST_CALLER, &node.node().cluster.store, answer("busy", 1 << 20)).unwrap();
-    assert!(link.next().await.1 == answer("busy", 1 << 20));
-}
-
-#[tokio::test]
 async fn frames_for_a_caller_that_confirms_nothing_are_bounded() {
     let node = patient_node("", &[]).await;
-    let link = link_with_pieces(&node).await;
+    let link = FakeLink::open(&node).await;
     let send = |body| client(&node).notify(FIRST_CALLER, &node.node().cluster.store, body);
     assert_eq!((0..20).filter(|_| send(answer("busy", 1 << 20)).is_ok()).count(), 15);
     assert_eq!(send(answer("other", 1)), Ok(()));
@@ -184,7 +171,7 @@ async fn invalid_pieces_end_their_link() {
     };
     let too_many = (0..1025).map(|lane| piece(lane, 3)).collect();
     for frames in [vec![piece(1, u64::MAX)], vec![piece(1, 3); 2], vec![piece(1, 2)], too_many] {
-        let mut link = link_with_pieces(&node).await;
+        let mut link = FakeLink::open(&node).await;
         link.send_batch(frames);
         link.ended().await;
     }

@@ -155,7 +155,7 @@ async fn a_live_node_that_does_not_answer_leaves_a_gap() {
     let nodes = TestNode::cluster(2, &[]).await;
     store_at(&nodes).await;
     becomes_complete(&nodes[0], 2).await;
-    intercept::pages(&nodes[1], false, |_| std::future::pending().boxed());
+    intercept::pages(&nodes[1], |_| std::future::pending().boxed());
     assert_eq!(visit(&nodes[0]).await, (1, "unavailable".to_owned()));
 }
 

@@ -52,7 +52,7 @@ async fn an_evacuated_blob_acknowledged_while_its_new_node_is_unreachable_is_not
     expect_only_new(&nodes).await;
 }
 
-/// Refuses blobs of full mailboxes, as nodes of earlier releases do.
+/// Refuses every blob.
 struct FullMailboxes;
 
 impl MailboxHandler for FullMailboxes {

@@ -1,7 +1,7 @@
 //! The order of one sender's blobs while an evacuation moves them.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::FutureExt;
 use waystation::cluster::proto::{MailHeld, frame::Body, reply};
@@ -43,43 +43,25 @@ async fn three_nodes() -> Vec<TestNode> {
 
 /// Moves all blobs after the recipient has read its first page, so that the second page of the evacuated node has only
 /// newer blobs. The recipient must still get all blobs in order.
-async fn read_during_an_evacuation(is_older: bool) {
+#[tokio::test]
+async fn a_recipient_gets_its_blobs_once_and_in_order_while_they_move() {
     let nodes = three_nodes().await;
     let mut sender = TestMailbox::plain(nodes[2].public, &id('a')).await;
     let mut bodies = store(&mut sender, 0..100).await;
-    let announced = Arc::new(AtomicUsize::new(0));
-    let counted = announced.clone();
-    mailbox_frames(&nodes[0], move |_, body| {
-        counted.fetch_add(usize::from(matches!(body, Body::MailWaiting(waiting) if waiting.late)), Ordering::Relaxed);
-        Verdict::Pass
-    });
-    if !is_older {
-        lose_announcements(&nodes[0]);
-    }
+    lose_announcements(&nodes[0]);
     let has_moved = Arc::new(AtomicBool::new(false));
     let gate = has_moved.clone();
-    pages(&nodes[2], is_older, move |request| {
+    pages(&nodes[2], move |request| {
         let (gate, is_first) = (gate.clone(), request.after.is_none());
         async move { until("the blobs have moved", || is_first || gate.load(Ordering::Relaxed)).await }.boxed()
     });
     let mut recipient = TestMailbox::quiet(nodes[0].public, &id('b')).await;
     recipient.expect_blobs(&bodies[..64]).await;
     assert_eq!(nodes[2].node().mailbox.evacuate(|_| {}).await.unwrap(), 0);
-    until("the blobs are announced", || !is_older || announced.load(Ordering::Relaxed) >= 100).await;
     bodies.extend(store(&mut sender, 100..103).await);
     has_moved.store(true, Ordering::Relaxed);
     recipient.expect_blobs(&bodies[64..]).await;
     recipient.settle().await;
-}
-
-#[tokio::test]
-async fn a_recipient_gets_its_blobs_once_and_in_order_while_they_move() {
-    read_during_an_evacuation(false).await;
-}
-
-#[tokio::test]
-async fn announcements_keep_the_order_while_an_older_release_moves_blobs() {
-    read_during_an_evacuation(true).await;
 }
 
 #[tokio::test]

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use futures::FutureExt;
 use prost::Message;
 use serde_json::json;
 use waystation::cluster::proto::{MailPurge, frame::Body};
@@ -20,7 +19,7 @@ use crate::support::application::{Application, handshake};
 use crate::support::cluster::{heal, split};
 use crate::support::fake_federation::FakeFederation;
 use crate::support::federation::two_clusters;
-use crate::support::intercept::{Verdict, frames, mailbox_frames, pages, tell_time};
+use crate::support::intercept::{Verdict, frames, mailbox_frames, tell_time};
 use crate::support::mailbox::device_message;
 use crate::support::offload::blobs;
 use crate::support::{TIMEOUT, TestMailbox, TestNode, id, until};
@@ -67,26 +66,11 @@ async fn a_purge_reaches_a_node_by_way_of_another() {
 
 #[tokio::test]
 async fn a_node_that_knows_a_purge_delivers_only_later_blobs_of_one_that_has_missed_it() {
-    for is_older in [false, true] {
-        let nodes = without_a_relay().await;
-        pages(&nodes[2], is_older, |_| async {}.boxed());
-        store(&nodes[2], "purged").await;
-        purge(&nodes[0]).await;
-        store(&nodes[2], "later").await;
-        TestMailbox::plain(nodes[1].public, &id('b')).await.expect_blob(b"later").await;
-    }
-}
-
-#[tokio::test]
-async fn a_blob_of_an_older_release_is_delivered_after_purges_by_two_authors() {
-    let nodes = TestNode::cluster(2, &[]).await;
-    pages(&nodes[1], true, |_| async {}.boxed());
-    let mut client = TestMailbox::plain(nodes[0].public, &id('b')).await;
-    client.purge().await;
-    client.close().await;
+    let nodes = without_a_relay().await;
+    store(&nodes[2], "purged").await;
     purge(&nodes[0]).await;
-    store(&nodes[1], "later").await;
-    TestMailbox::plain(nodes[0].public, &id('b')).await.expect_blob(b"later").await;
+    store(&nodes[2], "later").await;
+    TestMailbox::plain(nodes[1].public, &id('b')).await.expect_blob(b"later").await;
 }
 
 #[tokio::test]
@@ -140,10 +124,10 @@ async fn a_blob_that_is_later_than_a_purge_is_delivered_without_further_frames()
 
 /// Starts two nodes, and puts the second node's clock 20 seconds behind. That node misses a purge during a partition,
 /// and holds a blob that counts as newer than the purge.
-async fn behind_with_a_later_blob(is_older: bool) -> Vec<TestNode> {
+async fn behind_with_a_later_blob() -> Vec<TestNode> {
     let nodes = TestNode::cluster(2, &[]).await;
-    tell_time(&nodes[0], 20, false);
-    tell_time(&nodes[1], -20, is_older);
+    tell_time(&nodes[0], 20);
+    tell_time(&nodes[1], -20);
     split(&nodes).await;
     store(&nodes[1], "later").await;
     purge(&nodes[0]).await;
@@ -156,28 +140,24 @@ async fn behind_with_a_later_blob(is_older: bool) -> Vec<TestNode> {
 
 #[tokio::test]
 async fn a_purge_spares_the_later_blobs_of_a_node_whose_clock_is_behind() {
-    for is_older in [false, true] {
-        assert_eq!(blobs(&behind_with_a_later_blob(is_older).await[1]), 1);
-    }
+    assert_eq!(blobs(&behind_with_a_later_blob().await[1]), 1);
 }
 
 #[tokio::test]
 async fn a_purge_deletes_the_earlier_blobs_of_a_node_whose_clock_is_ahead() {
-    for is_older in [false, true] {
-        let nodes = TestNode::cluster(2, &[]).await;
-        tell_time(&nodes[0], -20, is_older);
-        tell_time(&nodes[1], 20, is_older);
-        split(&nodes).await;
-        purge(&nodes[0]).await;
-        store(&nodes[1], "earlier").await;
-        heal(&nodes).await;
-        until("the blob is deleted", || blobs(&nodes[1]) == 0).await;
-    }
+    let nodes = TestNode::cluster(2, &[]).await;
+    tell_time(&nodes[0], -20);
+    tell_time(&nodes[1], 20);
+    split(&nodes).await;
+    purge(&nodes[0]).await;
+    store(&nodes[1], "earlier").await;
+    heal(&nodes).await;
+    until("the blob is deleted", || blobs(&nodes[1]) == 0).await;
 }
 
 #[tokio::test]
 async fn a_later_blob_of_a_node_whose_clock_is_behind_can_be_evacuated() {
-    let nodes = behind_with_a_later_blob(false).await;
+    let nodes = behind_with_a_later_blob().await;
     assert_eq!(nodes[1].node().mailbox.evacuate(|_| {}).await.unwrap(), 0);
     TestMailbox::quiet(nodes[0].public, &id('b')).await.expect_blob(b"later").await;
 }
@@ -185,7 +165,7 @@ async fn a_later_blob_of_a_node_whose_clock_is_behind_can_be_evacuated() {
 #[tokio::test]
 async fn an_evacuation_hands_a_purge_over_with_the_time_of_the_receiver() {
     let nodes = TestNode::cluster(2, &[]).await;
-    tell_time(&nodes[1], -20, false);
+    tell_time(&nodes[1], -20);
     let (to, until) = (Remote::Node(nodes[1].node().cluster.me.clone()), now());
     let record = MailPurge { devices_of: id('b'), until_ms: until.0, ..MailPurge::default() }.encode_to_vec().into();
     let handed = nodes[0].node().mailbox.purge_records_for(&to, &record).await.unwrap().remove(0);

@@ -2,7 +2,6 @@
 
 mod access; // who may read a mailbox
 mod answers; // the reasons of refusals
-mod attached; // blobs that travel with their announcement
 mod attachments; // files that are stored once
 mod caught_up; // the end of the backlog
 mod challenges; // proofs that are valid on one connection
@@ -10,6 +9,7 @@ mod cluster; // blobs on several nodes
 mod evacuation; // blobs of a node that is removed
 mod evacuation_order; // recipients that read while their blobs move
 mod groups; // one frame for many mailboxes, and chains of blobs
+mod inline; // blobs that travel with their announcement
 mod late_acks; // acknowledgments while the node that stores the blob is away
 mod lifetimes; // blobs that expire when their sender says
 mod limits; // sizes, quotas, rates and lifetimes

@@ -1,17 +1,14 @@
 //! A client without a key proof must not delete the blobs of a bound name by a purge or an acknowledgment, even if its
 //! own node has not seen the key binding yet.
 
-use prost::Message;
 use serde_json::json;
-use waystation::cluster::proto::{BindingFound, MailAck, MailAuthor, MailPurge, frame::Body, reply};
-use waystation::cluster::remote::Remote;
+use waystation::cluster::proto::{MailAck, MailAuthor, MailPurge, frame::Body};
 use waystation::domain::mailbox::{BlobId, MailboxKey};
 use waystation::platform::time::now;
 
 use crate::support::cluster::{heal, split};
 use crate::support::fake_federation::FakeFederation;
 use crate::support::federation::two_clusters;
-use crate::support::intercept::{Verdict, frames, tell_time};
 use crate::support::mailbox::{proof, proven_id, with};
 use crate::support::offload::{HUGE_STORAGE, STORAGE, ZERO_THRESHOLD, blobs};
 use crate::support::{TIMEOUT, TestMailbox, TestNode, id, until, until_async};
@@ -70,25 +67,6 @@ async fn a_store_deletes_nothing_for_another_key_than_that_of_the_token() {
     };
     assert_eq!((blobs_after(Vec::new()).await, blobs_after(vec![2; 32]).await), (1, 1));
     assert_eq!(blobs_after(hex::decode(proven_id(1)).unwrap()).await, 0);
-}
-
-#[tokio::test]
-async fn an_older_release_that_knows_the_key_is_not_sent_the_purge_of_a_stranger() {
-    let nodes = TestNode::cluster(2, &[]).await;
-    tell_time(&nodes[1], 0, true);
-    frames(&nodes[1], &nodes[1].node().cluster.services.cluster, |_, body| match body {
-        Body::BindingQuery(query) if query.principal.as_ref().is_some_and(|name| name.name == id('b')) => {
-            Verdict::Reply(reply::Body::Binding(BindingFound { key: vec![1; 32].into(), ..BindingFound::default() }))
-        }
-        _ => Verdict::Pass,
-    });
-    let to = Remote::Node(nodes[1].node().cluster.me.clone());
-    for (client, count) in [(id('b'), 0), (id('c'), 1)] {
-        let author = Some(MailAuthor { name: client.clone(), of_devices: true, ..MailAuthor::default() });
-        let purge = MailPurge { devices_of: client, until_ms: now().0, author, ..MailPurge::default() };
-        let sent = nodes[0].node().mailbox.purge_records_for(&to, &purge.encode_to_vec().into()).await;
-        assert_eq!(sent.unwrap().len(), count);
-    }
 }
 
 #[tokio::test]

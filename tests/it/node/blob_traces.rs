@@ -133,12 +133,12 @@ async fn a_blob_for_a_recipient_in_another_region_is_one_trace() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_blob_that_another_region_has_to_pull_is_one_trace() {
-    let too_large_to_attach = vec![7; 70_000];
+    let too_large_to_inline = vec![7; 70_000];
     let mut collector = Collector::start().await;
     let [eu, us] = collector.regions(["eu", "us"], [&[], &[]]).await;
     let mut recipient = recipient(&eu).await;
-    sender(&us).await.store(MESSAGE_ID, &id('b'), &too_large_to_attach).await;
-    let blob_id = recipient.expect_blob(&too_large_to_attach).await;
+    sender(&us).await.store(MESSAGE_ID, &id('b'), &too_large_to_inline).await;
+    let blob_id = recipient.expect_blob(&too_large_to_inline).await;
     let steps = [
         ("us", "mailbox.store", "stored"),
         ("us", "mailbox.read", ""),

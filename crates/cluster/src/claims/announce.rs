@@ -11,10 +11,8 @@ use futures::future::try_join_all;
 
 use super::bindings::{Binding, Merged, binding_found, bound, bound_from};
 use super::{Claims, PAGE, Source};
-use crate::capabilities::Capability;
 use crate::index::Topic;
 use crate::proto::{Bound, frame::Body, reply};
-use crate::view::Member;
 use waystation_domain::ids::NodeRun;
 use waystation_domain::mailbox::MailboxKey;
 use waystation_domain::principal::{Kind, Principal};
@@ -81,11 +79,6 @@ impl Claims {
             return;
         }
         let view = self.view();
-        if merged.before.is_some() {
-            // Any node of an older release may have accepted the replaced key.
-            let older = view.others().filter(|node| !node.info.has(Capability::AllBindings));
-            self.tell(older, principal, &merged.binding);
-        }
         // Nodes that share this store would never find out, because their own merge would change nothing.
         if view.siblings().next().is_some() {
             self.ask_all(view.siblings(), &Body::Bound(bound(principal, &merged.binding))).await;
@@ -108,7 +101,7 @@ impl Claims {
                 return Err(error);
             }
         };
-        // A node that knows nothing of releases would answer with its void binding again, without end.
+        // A node that has not learnt of a release would answer with its void binding again, without end.
         if winner != binding && !self.inner.bindings.is_void(&principal, &binding) {
             // The link counts the frames that it refuses, so the error needs no handling.
             let _ = self.inner.context.links.send(&from, Body::Bound(bound(&principal, &winner)));
@@ -145,12 +138,5 @@ impl Claims {
     pub(super) fn notify(&self, principal: &Principal, binding: &Binding) {
         let callbacks = self.inner.rebound.read().clone();
         callbacks.iter().for_each(|rebound| rebound(principal, &binding.key));
-    }
-
-    /// Sends a binding to these nodes, without waiting for them.
-    fn tell<'a>(&self, nodes: impl Iterator<Item = &'a Member>, principal: &Principal, binding: &Binding) {
-        for node in nodes {
-            let _ = self.inner.context.links.send(&node.run, Body::Bound(bound(principal, binding)));
-        }
     }
 }

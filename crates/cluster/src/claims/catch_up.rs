@@ -16,7 +16,6 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Claims;
-use crate::capabilities::Capability;
 use crate::comparison::CompareError;
 use crate::index::Topic;
 use crate::proto::BindingsSpread;
@@ -38,13 +37,11 @@ const BOOTSTRAP_DELAY: Duration = Duration::from_secs(3);
 /// Returns how many nodes the cluster has according to the seeds, this one included.
 pub type ClusterSize = Box<dyn Fn() -> usize + Send + Sync>;
 
-/// Tracks the two conditions for being settled for bindings. Both must have been met in the same view.
+/// How far this node has caught up.
 #[derive(Default)]
 pub struct Progress {
     /// The view in which this node has caught up with its upstream.
     caught_up: Option<Arc<View>>,
-    /// The view in which this node has handed bindings over to the nodes of older releases.
-    pub handed_over: Option<Arc<View>>,
     /// When this node last had a binding that other nodes may lack.
     last_new_binding: Option<Instant>,
     /// Whether this node has yet to hear another region, and whether only that keeps it from bootstrapping.
@@ -68,8 +65,12 @@ impl Claims {
     /// finds no upstream, `cluster_size` tells it whether nodes are still missing that may have bindings.
     pub async fn joined(&self, cluster_size: impl Fn() -> usize + Send + Sync + 'static) {
         self.inner.cluster_size.get_or_init(|| Box::new(cluster_size));
+        self.bootstrap_if_alone().await;
+    }
+
+    /// Bootstraps a single store at once, so that its first clients need not wait for the background task.
+    pub(crate) async fn bootstrap_if_alone(&self) {
         let view = self.view();
-        // Bootstrap a single store at once, so that its first clients need not wait for the background task.
         if view.other_stores().next().is_none() {
             self.bootstrap_cluster(&view, 0, Duration::ZERO).await.unwrap_or_else(|error| self.log_store(&error));
         }
@@ -99,11 +100,6 @@ impl Claims {
         self.inner.progress.lock().awaits_only_regions
     }
 
-    /// Whether this node has caught up in a cluster of several nodes.
-    pub(crate) fn has_caught_up_with_others(&self) -> bool {
-        self.inner.progress.lock().caught_up.as_ref().is_some_and(|view| view.members.len() > 1)
-    }
-
     /// Whether this node follows the best-ranked node of its view, and so has stopped looking for another upstream.
     #[must_use]
     pub fn follows_best(&self) -> bool {
@@ -118,7 +114,6 @@ impl Claims {
         let view = self.view();
         let has_same_nodes = |earlier: &Arc<View>| view.others().all(|node| earlier.is_live(&node.run));
         self.inner.cluster_size.get().is_some()
-            && view.others().all(|node| node.info.has(Capability::AllBindings) || view.shares_store(node))
             && self.inner.progress.lock().caught_up.as_ref().is_some_and(has_same_nodes)
     }
 
@@ -134,7 +129,7 @@ impl Claims {
     /// unknown names, and they ask it.
     pub(super) fn fall_behind(&self) {
         self.inner.neighbours.lock().set_broken();
-        self.record_progress(|progress| progress.caught_up = None);
+        self.set_caught_up(None);
         self.inner.behind.notify_one();
     }
 
@@ -143,16 +138,14 @@ impl Claims {
         self.inner.progress.lock().last_new_binding = Some(Instant::now());
     }
 
-    /// Applies `change`, and tells the index whether this node now meets both conditions for being settled.
-    pub(super) fn record_progress(&self, change: impl FnOnce(&mut Progress)) {
+    /// Records the view in which this node has caught up, if any, and tells the index whether the node is settled.
+    fn set_caught_up(&self, view: Option<&Arc<View>>) {
         let index = &self.inner.context.index;
         let mut progress = self.inner.progress.lock();
-        change(&mut progress);
-        match (&progress.caught_up, &progress.handed_over) {
-            (Some(one), Some(other)) if Arc::ptr_eq(one, other) => index.set_ready(Topic::Bindings, one),
-            // The index itself notices whether a new view matters.
-            (Some(_), Some(_)) => {}
-            (None, _) | (_, None) => index.set_unready(Topic::Bindings),
+        progress.caught_up = view.cloned();
+        match view {
+            Some(view) => index.set_ready(Topic::Bindings, view),
+            None => index.set_unready(Topic::Bindings),
         }
     }
 
@@ -160,7 +153,6 @@ impl Claims {
     /// a view before it publishes that view.
     pub(crate) async fn keep_up(&self, views: watch::Receiver<Arc<View>>) {
         tokio::select! {
-            () = self.hand_over(views.clone()) => {}
             () = self.follow_views(views) => {}
             () = self.send_batches() => {}
         }
@@ -210,7 +202,7 @@ impl Claims {
         if let Some(last_new_binding) = last_new_binding.filter(|_| candidates(view).next().is_some()) {
             tokio::time::sleep_until(last_new_binding + SPREAD_TIME).await;
         }
-        self.record_progress(|progress| progress.caught_up = Some(view.clone()));
+        self.set_caught_up(Some(view));
     }
 
     /// Makes one attempt to catch up, and reports a problem if a new store finds no upstream. `stable_since` is when
@@ -259,7 +251,7 @@ impl Claims {
                 new_nodes += 1;
                 continue;
             }
-            self.record_progress(|progress| progress.caught_up = None);
+            self.set_caught_up(None);
             self.inner.neighbours.lock().follow(run);
             let Err(error) = self.compare(view, node).await else { return Ok(success) };
             self.inner.neighbours.lock().set_broken();
@@ -275,16 +267,14 @@ impl Claims {
     }
 
     /// Marks a new store as caught up if no node exists from which it could catch up. That is so when all nodes are
-    /// new, share this store, or run an older release (such nodes are asked about each name anyway).
+    /// new or share this store.
     ///
     /// After [`BOOTSTRAP_DELAY`] a majority of such nodes suffices, so that a cluster can start although one of its
     /// machines is down. A node on a database that sees no other store does not wait at all, because its seeds usually
     /// use the same database.
     async fn bootstrap_cluster(&self, view: &View, new_nodes: usize, waited: Duration) -> Result<(), StoreError> {
         let Some(by_seeds) = self.inner.cluster_size.get().map(|size| size()) else { return Ok(()) };
-        let present = 1
-            + new_nodes
-            + view.others().filter(|node| !node.info.has(Capability::AllBindings) || view.shares_store(node)).count();
+        let present = 1 + new_nodes + view.siblings().count();
         let all = by_seeds.max(view.members.len());
         let is_only_database = self.inner.is_store_shared && view.other_stores().next().is_none();
         let is_enough = is_only_database || present >= all || (2 * present > all && waited >= BOOTSTRAP_DELAY);
@@ -301,9 +291,9 @@ impl Claims {
     }
 }
 
-/// The nodes that can be this node's upstream: they keep all bindings, and in another store.
+/// The nodes that can be this node's upstream: those with another store.
 fn candidates(view: &View) -> impl Iterator<Item = &Member> {
-    view.others().filter(|node| node.info.has(Capability::AllBindings) && !view.shares_store(node))
+    view.others().filter(|node| !view.shares_store(node))
 }
 
 /// The [`candidates`], best first.

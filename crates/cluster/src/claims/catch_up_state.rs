@@ -78,8 +78,7 @@ impl CatchUpState {
     }
 }
 
-/// The record's key. It uses the prefix of leases, which also concern only one store. With a record kind of its own, an
-/// older release could not complete an evacuation after a rollback.
+/// The record's key. It uses the prefix of leases, which also concern only one store.
 fn key() -> Bytes {
     format!("{}bindings", RecordKind::Lease.prefix()).into()
 }

@@ -11,7 +11,6 @@ use tokio::time::Instant;
 
 use super::bindings::{Binding, bound};
 use super::{Claims, Source};
-use crate::capabilities::Capability;
 use crate::convert;
 use crate::proto::claim_verdict::Outcome;
 use crate::proto::{self, ClaimVerdict, frame::Body, reply};
@@ -112,7 +111,7 @@ impl Claims {
                         let binding = Binding { key: proof.key.clone(), bound_at: Epoch(verdict.bound_at) };
                         self.store_third_copy(&view, principal, &binding).await;
                     }
-                    return self.store_granted(&view, principal, proof, &verdict).await;
+                    return self.store_granted(principal, proof, &verdict).await;
                 }
             }
         }
@@ -152,8 +151,7 @@ impl Claims {
     /// would have the binding until it has spread, and both may be on one machine.
     async fn store_third_copy(&self, view: &View, principal: &Principal, binding: &Binding) {
         let is_owner = |run: &NodeRun| view.owners(principal.hash()).any(|owner| owner.run == *run);
-        let answers =
-            |node: &&Member| node.info.has(Capability::AllBindings) && !self.inner.context.links.is_silent(&node.run);
+        let answers = |node: &&Member| !self.inner.context.links.is_silent(&node.run);
         if is_owner(&view.me)
             && let Some(third) = view.other_stores().filter(answers).find(|node| !is_owner(&node.run))
         {
@@ -161,10 +159,9 @@ impl Claims {
         }
     }
 
-    /// Stores the binding that an owner node of `view` has confirmed, and returns the epoch for the new session.
+    /// Stores the binding that an owner node has confirmed, and returns the epoch for the new session.
     async fn store_granted(
         &self,
-        view: &View,
         principal: &Principal,
         proof: &Proof,
         verdict: &ClaimVerdict,
@@ -173,10 +170,6 @@ impl Claims {
         let merged = self.learn(principal, binding, Source::Here).await.map_err(|_| ClaimError::Unavailable)?;
         if merged.binding.key != proof.key {
             return Err(ClaimError::KeyMismatch);
-        }
-        // The owner nodes have changed during the claim, and the handover may already have scanned past this name.
-        if merged.has_new_key() && !view.has_same_owners(&self.view()) {
-            self.hand_over_later(principal);
         }
         let newest = Epoch(verdict.newest_epoch).max(self.inner.presence.newest_epoch(principal));
         Ok(self.next_epoch(newest))

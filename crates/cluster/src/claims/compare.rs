@@ -8,7 +8,6 @@ use bytes::Bytes;
 use super::Claims;
 use super::bindings::{self, PREFIX};
 use super::catch_up::ranked;
-use crate::capabilities::Capability;
 use crate::comparison::{CompareError, Comparison, Direction, Other, PAGE_TIMEOUT, ask_node};
 use crate::links::AskError;
 use crate::proto::{BindingsSpread, CompareRows, RowsCompared, row::Row};
@@ -31,9 +30,6 @@ impl Claims {
     /// bindings. A page that times out is repeated. If it does so twice, another node is tried, provided there is one.
     pub(super) async fn compare(&self, view: &View, upstream: &Member) -> Result<(), CompareError> {
         self.inner.context.metrics.cluster.binding_comparisons.inc();
-        if !upstream.info.has(Capability::ComparesRows) {
-            return self.compare_with_older(&upstream.run).await;
-        }
         let candidates = ranked(view);
         let other = Upstream { claims: self, node: &upstream.run, best: candidates.first().map(|best| &best.run) };
         let mut comparison = Comparison::with_node(&self.inner.rows, PREFIX.into(), Direction::Both);
@@ -60,12 +56,12 @@ impl Claims {
 impl Other for Upstream<'_> {
     type Error = CompareError;
 
-    async fn ask(&self, request: CompareRows) -> Result<Option<RowsCompared>, CompareError> {
+    async fn ask(&self, request: CompareRows) -> Result<RowsCompared, CompareError> {
         // This is checked between two steps, because a binding that is stored must be announced too.
         if ranked(&self.claims.view()).first().map(|best| &best.run) != self.best {
             return Err(CompareError::Outdated);
         }
-        Ok(Some(ask_node(&self.claims.inner.context.links, self.node, request, PAGE_TIMEOUT).await?))
+        Ok(ask_node(&self.claims.inner.context.links, self.node, request, PAGE_TIMEOUT).await?)
     }
 
     async fn send(&self, rows: Vec<(Bytes, Record)>) -> Result<(), CompareError> {

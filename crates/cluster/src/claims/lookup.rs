@@ -14,7 +14,6 @@ use futures::StreamExt;
 
 use super::bindings::{Binding, PREFIX, binding_found, principal_in};
 use super::{ClaimError, Claims, NODE_TIMEOUT, Source};
-use crate::capabilities::Capability;
 use crate::index::Topic;
 use crate::proto::{self, BindingFound, frame::Body, reply};
 use crate::view::{Member, View};
@@ -36,8 +35,6 @@ const READ_TIMEOUT: Duration = Duration::from_millis(600);
 pub struct Replies {
     /// The binding that wins among those in the replies.
     pub best: Option<Binding>,
-    /// The nodes that have a binding of the name.
-    pub with_binding: Vec<NodeRun>,
     /// The nodes that have no binding of the name, although they have caught up with their cluster.
     without: Vec<NodeRun>,
     /// The nodes that did not answer.
@@ -61,7 +58,7 @@ impl Claims {
     pub async fn names_of(&self, key: &[u8]) -> Result<Vec<(Principal, Epoch)>, StoreError> {
         let rows = belongings::list(&*self.inner.rows.store, OwnerHash::of(key), PREFIX).await?;
         let mut listed: BTreeSet<_> = rows.iter().filter_map(|row| principal_in(PREFIX, row)).collect();
-        // Older releases have listed nothing, and the search for their bindings leaves the many client ids out.
+        // Stores from before 0.5.0 list nothing, and the search for their bindings leaves the many client ids out.
         listed.insert(Principal::mailbox_client(&hex::encode_upper(key)));
         let mut names = Vec::new();
         for name in listed {
@@ -125,12 +122,8 @@ impl Claims {
         {
             return Ok(Some(arrived));
         }
-        let has_all = |node: &Member| node.info.has(Capability::AllBindings);
-        let is_vouched_for = !is_new || view.others().any(|node| has_all(node) && replies.without.contains(&node.run));
-        // Older releases keep a new binding only at its owner nodes, so one of them must have answered.
-        let is_hidden =
-            view.owners(principal.hash()).all(|owner| !has_all(owner) && replies.silent.contains(&owner.run));
-        let is_certain = is_vouched_for && !is_hidden && !self.inner.context.pauses.misses(&view, time::monotonic());
+        let is_vouched_for = !is_new || view.others().any(|node| replies.without.contains(&node.run));
+        let is_certain = is_vouched_for && !self.inner.context.pauses.misses(&view, time::monotonic());
         if is_certain { Ok(None) } else { Err(ClaimError::Unavailable) }
     }
 
@@ -141,9 +134,7 @@ impl Claims {
         let index = &self.inner.context.index;
         let (view, mut nodes) = index.owners_and_unsettled(Topic::Bindings, principal.hash());
         if index.is_settled(Topic::Bindings, &view.me) {
-            let owners: Vec<_> = view.owners(principal.hash()).collect();
-            if let [first, second] = owners[..]
-                && first.info.has(Capability::AllBindings)
+            if let Some(second) = view.owners(principal.hash()).nth(1)
                 && index.is_settled(Topic::Bindings, &second.run)
             {
                 nodes.retain(|node| *node != second.run);
@@ -174,7 +165,6 @@ impl Claims {
                 Ok(reply::Body::Binding(found)) if !found.key.is_empty() && !is_void(&found) => {
                     let found = Binding { key: found.key, bound_at: Epoch(found.bound_at) };
                     replies.best = replies.best.filter(|best| best.beats(&found)).or(Some(found));
-                    replies.with_binding.push(node);
                 }
                 Ok(reply::Body::Binding(found)) => replies.without.extend((!found.is_new).then_some(node)),
                 _ => replies.silent.push(node),

@@ -19,7 +19,6 @@
 //! | `neighbours`, `spread` | the nodes to which this node forwards new bindings, and the batches that carry them |
 //! | `catch_up`, `compare` | anti-entropy: chooses an upstream node, and makes the two stores equal |
 //! | `catch_up_state` | remembers whether this store has ever caught up with its cluster |
-//! | `older` | compares and hands over bindings as the nodes of older releases expect it |
 //! | `release` | takes a name from its key, at an operator's command |
 //! | `moves` | imports bindings from a former store and from evacuated nodes |
 
@@ -33,12 +32,10 @@ mod compare;
 mod lookup;
 mod moves;
 mod neighbours;
-mod older;
 mod owner;
 mod release;
 mod spread;
 
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -101,10 +98,6 @@ struct Inner {
     progress: Mutex<Progress>,
     /// Returns the cluster's size according to the seeds. It is set once the node has joined its cluster.
     cluster_size: OnceLock<ClusterSize>,
-    /// Whether an owner node of an older release may lack a binding, so that the handover must be repeated.
-    has_unstored: AtomicBool,
-    /// Wakes the handover task when `has_unstored` is set.
-    unstored: Notify,
     /// Whether other nodes may use the same store as this node.
     is_store_shared: bool,
     /// Wakes the task that announces bindings whose creating node failed to announce them.
@@ -143,8 +136,6 @@ impl Claims {
             behind: Notify::new(),
             progress: Mutex::default(),
             cluster_size: OnceLock::new(),
-            has_unstored: AtomicBool::new(false),
-            unstored: Notify::new(),
             is_store_shared: first.is_store_shared(),
             missed: Notify::new(),
             log: Mutex::new(LogLimiter::once_a_minute()),

@@ -26,12 +26,7 @@ impl Claims {
     /// # Errors
     /// When the store fails.
     pub async fn take_over(&self, principal: &Principal, binding: Binding) -> Result<(), StoreError> {
-        let merged = self.learn(principal, binding, Source::Here).await?;
-        // This node is no owner node of the name, so the sender's view differs or an owner node has failed.
-        if merged.has_new_key() && self.view().owners(principal.hash()).all(|owner| owner.run != self.inner.me) {
-            self.hand_over_later(principal);
-        }
-        Ok(())
+        self.learn(principal, binding, Source::Here).await.map(drop)
     }
 
     /// Waits for the names that this node is binding, and binds no more until the result is dropped. Claims of new

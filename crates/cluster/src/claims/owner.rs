@@ -100,9 +100,6 @@ impl Claims {
         if self.inner.is_store_shared && self.inner.bindings.announced(principal).await.is_err() {
             self.announce_missed();
         }
-        if self.older_owners(principal).iter().any(|owner| !replies.with_binding.contains(owner)) {
-            self.hand_over_later(principal);
-        }
         // Another node may have an older binding by now.
         match replies.best.filter(|found| found.beats(&binding)) {
             Some(older) => Ok(self.learn(principal, older, Source::Here).await?.binding),

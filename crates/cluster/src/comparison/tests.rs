@@ -59,11 +59,11 @@ impl Pair {
 impl Other for Pair {
     type Error = CompareError;
 
-    async fn ask(&self, request: CompareRows) -> Result<Option<RowsCompared>, CompareError> {
+    async fn ask(&self, request: CompareRows) -> Result<RowsCompared, CompareError> {
         if self.requests.fetch_add(1, Ordering::Relaxed) == self.failing {
             return Err(AskError::TimedOut.into());
         }
-        Ok(Some(self.other.answer(&KIND.prefix(), &request, |_| true).await?))
+        Ok(self.other.answer(&KIND.prefix(), &request, |_| true).await?)
     }
 
     async fn send(&self, rows: Vec<(Bytes, Record)>) -> Result<(), CompareError> {

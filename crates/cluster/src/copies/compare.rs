@@ -17,6 +17,7 @@ use crate::links::pending_requests;
 use crate::proto::{CompareRows, RowsCompared, frame::Body, reply};
 use crate::purges::PURGES;
 use crate::replicated_records::{Reach, SharedKind};
+use waystation_domain::previous_release::KNOWS_PURGES;
 use waystation_store::{Record, RecordKind, StoreError};
 
 /// Minimum time between two comparisons over one link.
@@ -69,19 +70,15 @@ impl Sender {
     pub async fn compare(&self, prefix: Bytes, direction: Direction) -> Result<(), StoreError> {
         Comparison::with_cluster(&self.copies.rows, prefix, direction).run(self).await
     }
-
-    pub async fn ask_to_compare(&self, request: CompareRows) -> RowsCompared {
-        let compared = |reply| if let reply::Body::RowsCompared(compared) = reply { Some(compared) } else { None };
-        self.ask_until_answered(Body::CompareRows(request), compared).await
-    }
 }
 
 #[async_trait]
 impl Other for Sender {
     type Error = StoreError;
 
-    async fn ask(&self, request: CompareRows) -> Result<Option<RowsCompared>, StoreError> {
-        Ok(Some(self.ask_to_compare(request).await))
+    async fn ask(&self, request: CompareRows) -> Result<RowsCompared, StoreError> {
+        let compared = |reply| if let reply::Body::RowsCompared(compared) = reply { Some(compared) } else { None };
+        Ok(self.ask_until_answered(Body::CompareRows(request), compared).await)
     }
 
     async fn send(&self, rows: Vec<(Bytes, Record)>) -> Result<(), StoreError> {
@@ -102,7 +99,7 @@ impl Copies {
         let prefix = known.into_iter().chain([PURGES.into()]).find(|prefix| page.after.starts_with(prefix));
         let Some(prefix) = prefix.filter(|_| page.fingerprints.len() <= PAGE) else {
             // A later release may copy more kinds of rows. Reporting the page as equal keeps it from sending them.
-            let equal = RowsCompared { is_equal: true, knows_purges: true, ..RowsCompared::default() };
+            let equal = RowsCompared { is_equal: true, knows_purges: KNOWS_PURGES, ..RowsCompared::default() };
             return Ok(reply::Body::RowsCompared(equal));
         };
         let compared = self.rows.answer(&prefix, &page, |_| true).await?;

@@ -88,13 +88,6 @@ impl Copies {
         self.remotes.read().get(cluster).is_some_and(|remote| remote.conflicts.lock().names.contains(name))
     }
 
-    /// Whether the cluster with this identity binds the routing token of this mailbox to another key.
-    #[must_use]
-    pub fn has_other_owner_at(&self, identity: &str, mailbox: &MailboxKey) -> bool {
-        let cluster = self.federation.cluster_with(identity);
-        cluster.is_some_and(|cluster| self.remote(&cluster).conflicts.lock().mailboxes.contains(mailbox))
-    }
-
     /// Whether any federated cluster binds the routing token of this mailbox to another key.
     #[must_use]
     pub fn is_mailbox_in_conflict(&self, mailbox: &MailboxKey) -> bool {

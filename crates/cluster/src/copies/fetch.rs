@@ -11,24 +11,18 @@ use super::Copies;
 use super::compare::access_prefixes;
 use super::send::{BACKOFF, Sender};
 use crate::comparison::{Direction, PAGE};
-use crate::federation_api::{Caller, ClusterName};
-use crate::proto::{CompareRows, RowsCompared};
+use crate::federation_api::ClusterName;
+use crate::proto::RowsCompared;
 use crate::purges::PURGES;
 use crate::remote::Remote;
 use waystation_platform::backoff::Backoff;
 use waystation_store::StoreError;
-
-/// Most clusters whose resync is remembered, which is as many as can be listed.
-const MAX_RESYNCED: usize = 256;
 
 /// The steps by which this node has caught up with one cluster since it started.
 #[derive(Default)]
 pub(super) struct Heard {
     pub has_compared: AtomicBool,
     has_fetched: AtomicBool,
-    /// Release 0.3.0 answers no fetch, so the node has to wait until that cluster has sent its rows and its purges.
-    cannot_fetch: AtomicBool,
-    pub has_got_rows: AtomicBool,
 }
 
 impl Sender {
@@ -38,17 +32,13 @@ impl Sender {
         if self.copies.began_empty.get().is_none() || heard.has_fetched.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let can_fetch = self.ask_to_compare(CompareRows::default()).await.knows_purges;
-        heard.cannot_fetch.store(!can_fetch, Ordering::Relaxed);
-        if can_fetch {
-            let [blocks, bindings] = access_prefixes();
-            let access = async {
-                self.compare(blocks, Direction::Fetch).await?;
-                self.compare(bindings, Direction::Fetch).await
-            };
-            tokio::try_join!(access, self.compare(PURGES.into(), Direction::Fetch))?;
-            heard.has_fetched.store(true, Ordering::Relaxed);
-        }
+        let [blocks, bindings] = access_prefixes();
+        let access = async {
+            self.compare(blocks, Direction::Fetch).await?;
+            self.compare(bindings, Direction::Fetch).await
+        };
+        tokio::try_join!(access, self.compare(PURGES.into(), Direction::Fetch))?;
+        heard.has_fetched.store(true, Ordering::Relaxed);
         Ok(())
     }
 
@@ -85,6 +75,7 @@ impl Copies {
             }
         }
         self.claims.set_needs_regions(false);
+        self.claims.bootstrap_if_alone().await;
         Ok(())
     }
 
@@ -93,23 +84,7 @@ impl Copies {
     #[must_use]
     pub fn has_heard(&self, cluster: &ClusterName) -> bool {
         let remote = self.remote(cluster);
-        let (heard, is) = (&remote.heard, |flag: &AtomicBool| flag.load(Ordering::Relaxed));
-        let has_resynced = || self.resynced.lock().contains(&self.id(cluster));
-        let has_all = match is(&heard.cannot_fetch) {
-            false => is(&heard.has_fetched),
-            // The cluster calls only one node of this cluster, so the others would wait in vain.
-            true => (is(&heard.has_got_rows) && has_resynced()) || self.claims.has_caught_up_with_others(),
-        };
-        self.copies_nothing(cluster) || (has_all && is(&heard.has_compared))
-    }
-
-    /// Notes that a caller renews its subscriptions, which release 0.3.0 does after it has repeated all its purges.
-    pub fn caller_has_resynced(&self, caller: Caller) {
-        if let Some(identity) = self.federation.client.get().and_then(|client| client.caller_identity(caller)) {
-            let mut resynced = self.resynced.lock();
-            if resynced.len() < MAX_RESYNCED {
-                resynced.insert(identity);
-            }
-        }
+        let steps = [&remote.heard.has_fetched, &remote.heard.has_compared];
+        self.is_one_sided(cluster) || steps.iter().all(|step| step.load(Ordering::Relaxed))
     }
 }

@@ -27,7 +27,7 @@ mod progress;
 mod receive;
 mod send;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -70,8 +70,6 @@ pub struct Copies {
     senders: Resync<ClusterName>,
     /// Whether the store was empty when this node started. It is set only if the node [fetches](fetch) what it lacks.
     began_empty: OnceLock<bool>,
-    /// The identities of the clusters that have called this node and renewed their subscriptions.
-    resynced: Mutex<HashSet<String>>,
     answers: Semaphore,
     reservations: Mutex<Reservations>,
     metrics: Arc<Metrics>,
@@ -110,7 +108,6 @@ impl Copies {
             remotes: RwLock::default(),
             senders: Resync::default(),
             began_empty: OnceLock::new(),
-            resynced: Mutex::default(),
             answers: Semaphore::new(MAX_ANSWERS),
             reservations: Mutex::default(),
             metrics: context.metrics.clone(),

@@ -26,8 +26,8 @@ const UNCONFIRMED: Epoch = Epoch(1);
 const LIFETIME: Duration = Duration::from_secs(3650 * 86_400);
 
 impl Copies {
-    /// Asks which key owns a name, at the clusters whose bindings have not been copied here: those that run an older
-    /// release or have yet to send them. Returns the first cluster that reports a key, with that key. Calls `is_silent`
+    /// Asks which key owns a name, at the clusters whose bindings have not been copied here: those that do not list
+    /// this one, or have yet to send them. Returns the first cluster that reports a key, with that key. Calls `is_silent`
     /// for each cluster that has not answered.
     ///
     /// # Errors
@@ -49,7 +49,7 @@ impl Copies {
     /// Whether a cluster has sent all its rows to this cluster, and keeps sending new ones while it has a link.
     pub async fn has_copied(&self, cluster: &ClusterName) -> bool {
         let remote = self.remote(cluster);
-        if self.copies_nothing(cluster) {
+        if self.is_one_sided(cluster) {
             return false;
         }
         if !remote.has_sent_all.load(Ordering::Relaxed)
@@ -60,16 +60,14 @@ impl Copies {
         remote.has_sent_all.load(Ordering::Relaxed)
     }
 
-    /// Whether a cluster runs a release that sends no rows, or does not list this cluster.
-    pub(super) fn copies_nothing(&self, cluster: &ClusterName) -> bool {
-        self.federation.client.get().and_then(|client| client.takes_copies(cluster)) == Some(false)
-            || self.remote(cluster).is_one_sided.load(Ordering::Relaxed)
+    /// Whether a cluster does not list this one, and so sends it no rows.
+    pub(super) fn is_one_sided(&self, cluster: &ClusterName) -> bool {
+        self.remote(cluster).is_one_sided.load(Ordering::Relaxed)
     }
 
     /// Records at all nodes that a cluster has sent all its rows.
     pub(super) async fn set_sent_all(&self, cluster: &ClusterName) -> Result<(), StoreError> {
         self.remote(cluster).is_one_sided.store(false, Ordering::Relaxed);
-        self.remote(cluster).heard.has_got_rows.store(true, Ordering::Relaxed);
         for id in self.ids(cluster) {
             self.records.store(record(SentAll, id, Epoch(1))).await?;
         }

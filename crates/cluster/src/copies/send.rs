@@ -65,15 +65,10 @@ impl Copies {
         self.senders.run(BACKOFF, |cluster| self.clone().send_to(cluster)).await;
     }
 
-    /// Keeps a cluster up to date, if it is linked and accepts copies. Returns false after a store error, to be
-    /// retried.
+    /// Keeps a cluster up to date, if it is linked. Returns false after a store error, to be retried.
     async fn send_to(self: Arc<Self>, cluster: ClusterName) -> bool {
         let client = self.federation.client.get().filter(|client| client.linked_clusters().contains(&cluster));
         let Some(client) = client else { return true };
-        if client.takes_copies(&cluster) != Some(true) {
-            self.queues.close(&cluster);
-            return true;
-        }
         let (queue, remote) = (self.queues.open(&cluster), self.remote(&cluster));
         // A different cluster may answer at this address now.
         remote.has_sent_all.store(false, Ordering::Relaxed);

@@ -4,8 +4,7 @@
 //! an ACK of the gossip library without changes 5 | heartbeat, in Protocol Buffers
 //! ```
 //!
-//! The library ignores what follows a message. So a node of a release without heartbeats reads one as an ACK that
-//! changes nothing, and they can be sent to seeds whose release is unknown.
+//! The library sends nothing after the end of a message, so this prefix tells heartbeats from its messages.
 
 use std::time::Duration;
 
@@ -91,10 +90,6 @@ impl Heartbeat {
 
 #[cfg(test)]
 mod tests {
-    use chitchat::{ChitchatEnvelope, ChitchatMessage, ProtocolVersion};
-    use tokio::time::Instant;
-
-    use super::super::exchange::{Exchange, Received};
     use super::*;
     use waystation_wire::gossip::MAX_PAYLOAD_BYTES;
 
@@ -131,14 +126,5 @@ mod tests {
         let reports = vec![Report::new(u64::MAX, u64::MAX, Duration::MAX); MAX_REPORTS];
         let longest = Heartbeat { questions: reports.clone(), answers: reports, ..heartbeat() };
         assert!(longest.to_payload().len() <= MAX_PAYLOAD_BYTES);
-    }
-
-    #[tokio::test]
-    async fn the_library_reads_a_heartbeat_as_an_ack_without_changes() {
-        let mut exchange = Exchange::open().await.unwrap();
-        assert!(exchange.start_decoding(([127, 0, 0, 1], 7).into(), &heartbeat().to_payload(), Instant::now()));
-        let Received::Message(received) = exchange.recv().await.unwrap() else { panic!("no message") };
-        let message = ChitchatMessage::Ack { delta: Default::default() };
-        assert_eq!(received.envelope, ChitchatEnvelope { version: ProtocolVersion::V1, message });
     }
 }

@@ -10,7 +10,6 @@
 mod exchange;
 mod heartbeat;
 mod port;
-mod receivers;
 mod transport;
 
 pub use heartbeat::{Heartbeat, MAX_REPORTS, Report};

@@ -10,7 +10,6 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::heartbeat::Heartbeat;
-use super::receivers::Receivers;
 use crate::partition::Partition;
 use waystation_observe::log_limiter::LogLimiter;
 use waystation_observe::metrics::{Metrics, count};
@@ -38,7 +37,6 @@ pub struct Port {
 pub(super) struct Sealed {
     socket: UdpSocket,
     sealer: Sealer,
-    receivers: Mutex<Receivers>,
     partition: Partition,
     metrics: Arc<Metrics>,
     warnings: Mutex<LogLimiter>,
@@ -54,7 +52,7 @@ impl Port {
         metrics: Arc<Metrics>,
     ) -> (Self, Arc<Sealed>, mpsc::Receiver<Payload>) {
         let warnings = Mutex::new(LogLimiter::once_a_minute());
-        let sealed = Arc::new(Sealed { socket, sealer, receivers: Mutex::default(), partition, metrics, warnings });
+        let sealed = Arc::new(Sealed { socket, sealer, partition, metrics, warnings });
         let (library, messages) = mpsc::channel(MAX_WAITING_MESSAGES);
         let buffer = vec![0; MAX_DATAGRAM_BYTES + 1];
         (Self { sealed: sealed.clone(), reassembler: Reassembler::default(), library, buffer }, sealed, messages)
@@ -132,9 +130,6 @@ impl Port {
         if part.by_secondary {
             sealed.metrics.used_secondary("cluster");
         }
-        if let Some(accepts) = part.sender_accepts() {
-            sealed.receivers.lock().record(from, accepts);
-        }
         let whole = self.reassembler.add(from, part, Instant::now().into_std());
         for _ in 0..self.reassembler.take_dropped() {
             sealed.reject("unfinished", None);
@@ -151,8 +146,7 @@ impl Sealed {
     /// Seals and sends a message. Returns the number of bytes sent.
     pub async fn send(&self, to: SocketAddr, payload: &[u8]) -> Result<usize, SealError> {
         let mut sent = 0;
-        let accepts = self.receivers.lock().accepts(to);
-        for datagram in self.sealer.seal(payload, accepts, rand::random)? {
+        for datagram in self.sealer.seal(payload, rand::random)? {
             match self.socket.send_to(&datagram, to).await {
                 Ok(length) => sent += length,
                 // An unreachable address is a problem of that node, not of the socket.
@@ -203,17 +197,15 @@ fn is_passing(error: &io::Error) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use waystation_wire::gossip::{Accepts, UNFRAGMENTED_BYTES};
+    use waystation_wire::gossip::UNFRAGMENTED_BYTES;
 
     #[tokio::test]
-    async fn a_node_that_has_sent_a_heartbeat_gets_datagrams_that_need_no_fragments() {
+    async fn a_long_message_is_sent_in_datagrams_that_need_no_fragments() {
         let sealer = || Sealer::new(&[1; 32], &"c".parse().unwrap()).unwrap();
         let bind = async || UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        let (mut port, sealed, _) = Port::new(bind().await, sealer(), Partition::default(), Metrics::new());
-        let (other, heartbeat) = (bind().await, Heartbeat { from: 1, ..Heartbeat::default() }.to_payload());
-        let heartbeat = sealer().seal(&heartbeat, Accepts::TwoParts, rand::random).unwrap().remove(0);
-        other.send_to(&heartbeat, sealed.local_addr().unwrap()).await.unwrap();
-        let (from, _) = port.recv().await.unwrap();
+        let (_port, sealed, _) = Port::new(bind().await, sealer(), Partition::default(), Metrics::new());
+        let other = bind().await;
+        let from = other.local_addr().unwrap();
 
         let payload = vec![7; 10_000];
         sealed.send(from, &payload).await.unwrap();

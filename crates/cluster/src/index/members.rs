@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use crate::capabilities::Capability;
 use crate::view::{Member, View};
 use waystation_domain::placement::{self, KeyHash};
 
@@ -21,13 +20,13 @@ impl Members {
         let mut described = Vec::new();
         for Member { run, info, hash, .. } in view.members.values() {
             described.extend([hash.0, run.generation.0].into_iter().flat_map(u64::to_be_bytes));
-            described.extend([info.draining, info.has(Capability::Index)].map(u8::from));
-            // Such a node owns no names, so the bindings are handed over anew.
+            // All nodes compute the digest, so its layout is fixed, including the byte 1.
+            described.extend([u8::from(info.draining), 1]);
+            // Such a node owns no names, so the other nodes have to settle anew.
             described.extend(info.unwritable.then_some(2));
         }
-        let able = || view.members.values().enumerate().filter(|(_, member)| member.info.has(Capability::Index));
-        let all_drain = able().all(|(_, member)| member.info.draining);
-        let owners = able().filter(|(_, member)| all_drain || !member.info.draining);
+        let all_drain = view.members.values().all(|member| member.info.draining);
+        let owners = view.members.values().enumerate().filter(|(_, member)| all_drain || !member.info.draining);
         let owners = owners.map(|(position, member)| (position, member.hash)).collect();
         let me = view.members.keys().position(|node| *node == view.me.node).unwrap_or(0);
         Self { digest: KeyHash::of(&[&described]).0, view, me, owners }

@@ -3,7 +3,7 @@
 //! A node lists each of its keys at that key's one owner node, in memory. When all owners have confirmed all its keys
 //! for the present view, it tells every node that it is *settled*. It takes that back when the view changes, a link is
 //! new, or an owner is late. A look-up returns the listed nodes and all unsettled ones, or every node if the owner does
-//! not answer for the same view. So changes, failures and older releases cost frames, and hide nothing.
+//! not answer for the same view. So changes and failures cost frames, and hide nothing.
 //!
 //! Of two nodes that each list a key and then look it up, at least one finds the other.
 //!
@@ -195,14 +195,14 @@ impl Index {
         let (sender, found) = oneshot::channel();
         let waiter = Box::new(move |found| sender.send(found).unwrap_or_default());
         self.with(|locked, io| locked.state.look_up_both(key, (topics, waiter), second, io));
-        let Ok(Candidates { nodes, older, uninformed }) = found.await else { return Vec::new() };
+        let Ok(Candidates { nodes, uninformed }) = found.await else { return Vec::new() };
         let confirm = |node| self.inner.links.ask(node, IndexUpdate::barrier(), TIMEOUT);
         join_all(uninformed.iter().map(confirm)).await;
-        [nodes, older].concat()
+        nodes
     }
 
-    /// Calls `tell` with the other nodes that may have something of a key, except those of older releases. Calls for
-    /// one key keep their order, because they run under the lock of the index: `tell` must only queue frames.
+    /// Calls `tell` with the other nodes that may have something of a key. Calls for one key keep their order,
+    /// because they run under the lock of the index: `tell` must only queue frames.
     pub fn tell(&self, topic: Topic, key: KeyHash, tell: impl FnOnce(Vec<NodeRun>) + Send + 'static) {
         let waiter = Box::new(move |found: Candidates| tell(found.nodes));
         self.with(|locked, io| locked.state.look_up(topic.into(), key, waiter, io));

@@ -16,7 +16,6 @@ use super::outgoing::{Health, Outgoing};
 use super::own::{OwnEntries, SHARDS};
 use super::tables::Tables;
 use super::topic::{Entry, Topics};
-use crate::capabilities::Capability;
 use crate::proto::{IndexReply, IndexUpdate, frame::Body};
 use crate::view::{Member, View};
 use waystation_domain::clock::Millis;
@@ -41,10 +40,8 @@ pub struct Io<'a> {
 /// The result of a look-up: the nodes that may have data or sessions for the key.
 #[derive(Debug, Default)]
 pub struct Candidates {
-    /// The other nodes with an index that may have something of the key.
+    /// The other nodes that may have something of the key.
     pub nodes: Vec<NodeRun>,
-    /// The nodes without an index.
-    pub older: Vec<NodeRun>,
     /// The nodes that answer, and have yet to confirm that this node is not settled.
     pub uninformed: Vec<NodeRun>,
 }
@@ -150,8 +147,7 @@ impl<W> State<W> {
         self.look_up_both(key, (topics, waiter), None, io);
     }
 
-    /// Begins one look-up of a key, or two look-ups in a single request. An owner node of an older release answers only
-    /// the first, in which case the second returns all nodes.
+    /// Begins one look-up of a key, or two look-ups in a single request.
     pub fn look_up_both(&mut self, key: KeyHash, first: (Topics, W), second: Option<(Topics, W)>, io: &mut Io<'_>) {
         let owner = self.members.owner(first.0.entries(key).next().map_or(key, Entry::placement));
         let second_topics = second.as_ref().map_or(0, |(topics, _)| topics.0.into());
@@ -310,9 +306,7 @@ impl<W> State<W> {
         let mut found = Candidates::default();
         for (position, member) in self.members.others() {
             let is_listed = listed.is_none_or(|listed| listed.contains(&(position as u32)));
-            if !member.info.has(Capability::Index) {
-                found.older.push(member.run.clone());
-            } else if is_listed || !self.is_settled(position, member, topics) {
+            if is_listed || !self.is_settled(position, member, topics) {
                 found.nodes.push(member.run.clone());
             }
             if self.outgoing[position].as_ref().is_some_and(|to| to.health == Health::Up && !to.is_informed()) {
@@ -340,7 +334,7 @@ impl<W> State<W> {
         self.outgoing = view.members.values().map(|_| None).collect();
         self.set_ready(Topics::HANDED_OVER, false);
         for (position, member) in view.members.values().enumerate() {
-            if position != self.members.me && member.info.has(Capability::Index) {
+            if position != self.members.me {
                 self.restart(position, member.run.clone(), io);
             }
         }

@@ -69,7 +69,7 @@ impl Cluster for Service {
         let from = self.check(from, request.hello.as_ref())?;
         // A caller that has not noticed a restart would take this run's empty page for the answer of the earlier one,
         // whose store may be missing now.
-        if ![0, self.inner.settings.me.generation.0].contains(&request.generation) {
+        if request.generation != self.inner.settings.me.generation.0 {
             return Err(Status::unavailable("another run answers at that address"));
         }
         let permit = self.inner.pull_permits.take(&from.node).await;

@@ -112,7 +112,6 @@ impl Services {
             | Body::Bound(_)
             | Body::BindingQuery(_)
             | Body::BindingsSpread(_)
-            | Body::BindingsCompare(_)
             | Body::CompareRows(_)
             | Body::CopyRows(_)
             | Body::StoreShared(_)
@@ -135,7 +134,7 @@ impl Services {
             Body::RendezvousCheck(_) | Body::RendezvousDiscover(_) => Some(&self.rendezvous_owner),
             Body::PeerGossip(_) => Some(&self.gossip),
             Body::DirectoryPut(_) | Body::DirectoryPull(_) => Some(&self.directory),
-            Body::TurnClients(_) | Body::TurnQuery(_) => Some(&self.turn),
+            Body::TurnQuery(_) => Some(&self.turn),
             Body::Outranked(_)
             | Body::Deliver(_)
             | Body::Accepted(_)

@@ -25,6 +25,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use chitchat::{ChitchatHandle, ChitchatId};
+use futures::TryFutureExt;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
@@ -37,6 +38,7 @@ pub use self::start::{MembershipConfig, MembershipError};
 use super::node_info::{EXTRA_PREFIX, Load, MAX_EXTRAS, Standing, is_fit_to_publish};
 use super::view::{Superseded, View};
 use waystation_domain::ids::NodeRun;
+use waystation_domain::release::Outdated;
 
 /// After this long, the other nodes know what a node has published. With up to three of them, all know it after the
 /// first interval.
@@ -64,6 +66,16 @@ pub enum PublishError {
     TooMany,
 }
 
+/// A live node of the cluster runs a release that is too old.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("cannot join the cluster of node {node}: {why}")]
+pub struct OutdatedNode {
+    /// The id of that node.
+    pub node: String,
+    /// Its release.
+    pub why: Outdated,
+}
+
 /// A node's membership in its cluster. Clones share it.
 #[derive(Clone)]
 pub struct Membership {
@@ -85,6 +97,7 @@ struct Shared {
     roster: watch::Receiver<Roster>,
     view: watch::Receiver<Arc<View>>,
     superseded: watch::Receiver<Option<Superseded>>,
+    outdated: watch::Sender<Option<OutdatedNode>>,
     /// Whether all seeds resolve, and lead to this node alone.
     only_me: watch::Receiver<bool>,
     leave: CancellationToken,
@@ -119,8 +132,11 @@ impl Membership {
     /// Waits until other nodes are in the view and no more are added. Before that, this node must not answer clients on
     /// behalf of the cluster. It stops waiting once the seeds have led to this node alone for a while, and after
     /// `timeout` at the latest.
-    pub async fn wait_for_nodes(&self, timeout: Duration) {
-        let mut view = self.watch();
+    ///
+    /// # Errors
+    /// If a node is too old. This one must not serve then, or a rolling upgrade would go on and split the cluster.
+    pub async fn wait_for_nodes(&self, timeout: Duration) -> Result<(), OutdatedNode> {
+        let (mut view, mut outdated) = (self.watch(), self.shared.outdated.subscribe());
         let met = async {
             view.wait_for(|view| view.others().next().is_some()).await?;
             while let Ok(changed) = tokio::time::timeout(STABLE_TIME, view.changed()).await {
@@ -131,6 +147,7 @@ impl Membership {
         tokio::select! {
             // An error means that membership has ended. Its task reports that.
             result = met => result.unwrap_or_default(),
+            Ok(Some(found)) = outdated.wait_for(Option::is_some).map_ok(|found| found.clone()) => return Err(found),
             () = self.wait_until_alone() => {
                 tracing::info!("the seeds lead to no other node; serving alone until one joins");
             }
@@ -138,6 +155,7 @@ impl Membership {
                 ?timeout, "found no other node (RELAY_JOIN_TIMEOUT_SECS); serving alone until one joins"
             ),
         }
+        Ok(())
     }
 
     /// The number of nodes that the cluster has according to the seeds, this one included. A name that does not resolve
@@ -178,6 +196,12 @@ impl Membership {
         }
         // Membership has ended, so none will be found.
         std::future::pending().await
+    }
+
+    /// Makes this node pose as another release.
+    #[cfg(any(test, feature = "testing"))]
+    pub async fn announce_version(&self, version: &str) {
+        self.shared.set(super::node_info::VERSION, version).await;
     }
 
     /// Publishes whether this node is draining. A draining node owns no keys.

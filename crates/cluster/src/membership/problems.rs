@@ -46,14 +46,13 @@ impl PublishedProblems {
 
 /// The ledger that a live node has published, which describes its own store and the stores that other nodes had.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PublishedStores {
     /// The node.
     pub run: NodeRun,
     /// Whether the node uses a shared store.
     pub is_shared: bool,
-    /// The encoded ledger. It is empty until the node has published one, and `None` if its release publishes none.
-    pub text: Option<String>,
+    /// The encoded ledger. It is empty until the node has published one.
+    pub text: String,
 }
 
 /// A node run that had a store of its own and is no longer live.
@@ -74,9 +73,9 @@ impl Membership {
         self.shared.set(PROBLEMS, json.as_deref().unwrap_or(NO_PROBLEMS)).await;
     }
 
-    /// The other nodes of the view with their problems; `None` for a node of a release that publishes none.
+    /// The other nodes of the view with their problems.
     #[must_use]
-    pub fn problems_of_others(&self) -> Vec<(NodeId, Option<PublishedProblems>)> {
+    pub fn problems_of_others(&self) -> Vec<(NodeId, PublishedProblems)> {
         self.read_others(PROBLEMS, |json| serde_json::from_str(json).ok())
     }
 
@@ -85,18 +84,18 @@ impl Membership {
         self.shared.set(ADMISSION, fingerprints).await;
     }
 
-    /// The other nodes of the view with their admission fingerprints; `None` for a release that publishes none.
+    /// The other nodes of the view that have published their admission fingerprints, with those.
     #[must_use]
-    pub fn admission_of_others(&self) -> Vec<(NodeId, Option<String>)> {
+    pub fn admission_of_others(&self) -> Vec<(NodeId, String)> {
         self.read_others(ADMISSION, |text| Some(text.to_owned()))
     }
 
-    fn read_others<T>(&self, key: &str, parse: fn(&str) -> Option<T>) -> Vec<(NodeId, Option<T>)> {
+    fn read_others<T>(&self, key: &str, parse: fn(&str) -> Option<T>) -> Vec<(NodeId, T)> {
         let view = self.view();
         let roster = self.shared.roster.borrow();
         let published = roster.live.iter().filter_map(|(id, state)| {
             let member = view.members.get(&*id.node_id).filter(|member| member.run.generation.0 == id.generation_id)?;
-            (member.run != view.me).then(|| (member.run.node.clone(), state.get(key).and_then(parse)))
+            Some((member.run.node.clone(), state.get(key).filter(|_| member.run != view.me).and_then(parse)?))
         });
         published.collect()
     }
@@ -131,7 +130,7 @@ impl Membership {
         let published = view.members.values().map(|member| {
             // The view lags the roster by a moment, so a member may have no gossip state.
             let state = states.get(&(member.run.node.as_str(), member.run.generation.0));
-            let text = state.map_or(Some(""), |state| state.get(STORES)).map(str::to_owned);
+            let text = state.and_then(|state| state.get(STORES)).unwrap_or_default().to_owned();
             PublishedStores { run: member.run.clone(), is_shared: member.info.shared_store.is_some(), text }
         });
         published.collect()
@@ -166,10 +165,8 @@ impl Membership {
 
 /// Whether the store of an absent node had blobs; `None` unless the node is known to have had a store of its own.
 pub(super) fn had_blobs(state: &NodeState) -> Option<bool> {
-    let info = NodeInfo::from_pairs(state.key_values()).ok().filter(|info| info.shared_store.is_none())?;
-    // Earlier releases do not report their load when they leave, so it may be that from before an evacuation.
-    let is_current = !info.left || state.contains_key(PROBLEMS);
-    Some(is_current && Load::from_pairs(state.key_values()).is_some_and(|load| load.storage_used > 0))
+    NodeInfo::from_pairs(state.key_values()).ok().filter(|info| info.shared_store.is_none())?;
+    Some(Load::from_pairs(state.key_values()).is_some_and(|load| load.storage_used > 0))
 }
 
 #[cfg(test)]

@@ -6,9 +6,10 @@ use chitchat::{Chitchat, ChitchatId, NodeState, Serializable};
 
 use super::detector::{Detector, Verdict};
 use super::problems::had_blobs;
-use crate::node_info::{HEARTBEATS, LEFT, LOAD, flag};
+use crate::node_info::{LEFT, LOAD, VERSION, flag};
 use waystation_domain::clock::Millis;
 use waystation_domain::placement::{KeyHash, weight};
+use waystation_domain::release::Outdated;
 
 /// All nodes that gossip knows.
 #[derive(Debug, Default)]
@@ -78,13 +79,16 @@ impl Reader {
                     if id == chitchat.self_chitchat_id() || state.get(LEFT) == Some(flag(true)) {
                         detector.forget(key);
                     } else {
-                        detector.learn(key, id.gossip_advertise_addr, state.contains_key(HEARTBEATS), now);
+                        detector.learn(key, id.gossip_advertise_addr, now);
                     }
                     info_version
                 }
             };
-            if before.is_some_and(|known| counter > known.counter) {
-                detector.counter_grew(key, now);
+            // Release 0.1 sends no heartbeats, and a node has to count as live to be reported as too old.
+            if before.is_some_and(|known| counter > known.counter)
+                && state.get(VERSION).and_then(Outdated::of).is_some()
+            {
+                detector.notice(key, now);
             }
             self.known.insert(id.clone(), Known { key, counter, version, info_version });
         }

@@ -1,8 +1,7 @@
 //! The task that sends and receives for the failure detector, and sets the pace of gossip.
 //!
-//! The gossip library's own rounds are seconds apart. Further rounds are started here at each [`INTERVAL`]: for a
-//! moment after each change, which every node that learns of it passes on in the same way, and for as long as a node of
-//! an earlier release is live, whose failure detector needs them.
+//! The gossip library's own rounds are seconds apart. Further rounds are started here at each [`INTERVAL`] for a
+//! moment after each change, which every node that learns of it passes on in the same way.
 
 use std::io;
 use std::pin::pin;
@@ -80,7 +79,7 @@ impl Rounds {
         self.detector.tick(now);
         if self.is_spreading(now) {
             // Gossip is much of the work of a cluster that forms on a machine with too little CPU time.
-            let fan_out = if self.detector.is_starved() && !self.detector.has_earlier_release() { 1 } else { FAN_OUT };
+            let fan_out = if self.detector.is_starved() { 1 } else { FAN_OUT };
             let chosen = self.detector.live_addresses().sample(&mut rand::rng(), fan_out);
             chosen.into_iter().for_each(|address| self.shared.gossip_with(address));
         }
@@ -129,7 +128,7 @@ impl Rounds {
     }
 
     fn is_spreading(&self, now: Millis) -> bool {
-        now <= self.spread_until || self.detector.has_earlier_release()
+        now <= self.spread_until
     }
 
     fn is_alone(&self) -> bool {

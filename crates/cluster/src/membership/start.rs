@@ -20,11 +20,12 @@ use super::seeds::Seeds;
 use super::view_updater::ViewUpdater;
 use super::{DEAD_MEMORY, Membership, Shared, address, address_change};
 use crate::gossip::SealedTransport;
-use crate::node_info::{HEARTBEATS, NodeInfo, PROBLEMS, STORES, flag, with_port};
+use crate::node_info::{NodeInfo, PROBLEMS, STORES, flag, with_port};
 use crate::partition::Partition;
 use crate::view::{Member, View};
 use waystation_config::ClusterConfig;
 use waystation_domain::ids::{ClusterId, NodeRun, StoreId};
+use waystation_domain::previous_release::GOSSIP_FLAGS;
 use waystation_observe::metrics::Metrics;
 use waystation_runtime::bind_error;
 use waystation_runtime::supervisor::Supervisor;
@@ -126,10 +127,10 @@ impl Membership {
                 sealer = sealer.with_secondary(&secondary.gossip_key(id)?)?;
             }
             let (transport, port) = SealedTransport::new(socket, sealer, partition, metrics.clone());
-            // Gossip sends keys in order, so a node of which any key has arrived is never taken for an earlier release.
-            let first = [(HEARTBEATS, flag(true)), (PROBLEMS, NO_PROBLEMS), (STORES, "")];
-            let first = first.map(|(key, value)| (key.into(), value.into()));
-            let pairs = first.into_iter().chain(info.to_pairs()).collect();
+            // Gossip sends keys in order, so these have arrived by the time that the node is in a view.
+            let first =
+                GOSSIP_FLAGS.map(|key| (key, flag(true))).into_iter().chain([(PROBLEMS, NO_PROBLEMS), (STORES, "")]);
+            let pairs = first.map(|(key, value)| (key.into(), value.into())).chain(info.to_pairs()).collect();
             let handle = chitchat::spawn_chitchat(chitchat_config(id, &me, bound, gossip), pairs, &transport)
                 .await
                 .map_err(|error| MembershipError::Start(format!("{error:#}")))?;
@@ -153,6 +154,7 @@ impl Membership {
                 roster,
                 view,
                 superseded,
+                outdated: watch::Sender::default(),
                 only_me,
                 leave,
                 left,

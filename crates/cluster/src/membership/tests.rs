@@ -1,6 +1,5 @@
 use std::net::IpAddr;
 
-use chitchat::{ChitchatConfig, FailureDetectorConfig};
 use tokio::net::UdpSocket;
 
 use super::start::chitchat_config;
@@ -13,6 +12,7 @@ use waystation_config::{ClusterConfig, Config};
 use waystation_domain::ids::{ClusterId, Generation};
 use waystation_domain::placement::KeyHash;
 use waystation_observe::metrics::{MemberState, Metrics, Reason};
+use waystation_observe::problems::Kind;
 use waystation_runtime::supervisor::Supervisor;
 use waystation_security::cluster_secret::ClusterSecret;
 use waystation_wire::gossip::Sealer;
@@ -42,10 +42,6 @@ struct Plan {
 fn plan(node: &'static str, seeds: &[&Node]) -> Plan {
     let seeds = seeds.iter().map(|n| n.membership.gossip_address().to_string()).collect();
     Plan { node, secret: SECRET, cluster: "c", generation: 1, seeds, resolver: Resolver::default() }
-}
-
-fn node_info(protocol: u32) -> NodeInfo {
-    NodeInfo { protocol, ..NodeInfo::new("127.0.0.1:7443".into(), "here".parse().unwrap()) }
 }
 
 fn run(node: &str, generation: u64) -> NodeRun {
@@ -134,11 +130,11 @@ async fn three_nodes_see_one_another_and_their_metadata() {
 #[tokio::test]
 async fn a_node_waits_until_it_has_joined_all_others_or_found_none() {
     let a = start(plan("a", &[])).await;
-    a.membership.wait_for_nodes(INTERVAL).await;
+    a.membership.wait_for_nodes(INTERVAL).await.unwrap();
     let b = start(plan("b", &[&a])).await;
     b.sees_just(&["a", "b"]).await;
     let c = start(plan("c", &[&a])).await;
-    c.membership.wait_for_nodes(TIMEOUT).await;
+    c.membership.wait_for_nodes(TIMEOUT).await.unwrap();
     assert_eq!(c.membership.view().members.len(), 3);
 }
 
@@ -154,7 +150,7 @@ async fn nodes_behind_one_dns_name_form_a_cluster_once_it_resolves() {
     let nodes = [start(named("a")).await, start(named("b")).await, start(named("c")).await];
     let joining = nodes.iter().map(|node| node.membership.wait_for_nodes(TIMEOUT)).collect::<Vec<_>>();
     known.lock().extend(nodes.iter().map(|node| node.membership.gossip_address()));
-    futures::future::join_all(joining).await;
+    futures::future::try_join_all(joining).await.unwrap();
     for node in &nodes {
         assert_eq!(node.membership.view().members.len(), 3, "it has not given up");
     }
@@ -167,7 +163,10 @@ async fn a_node_whose_seeds_lead_to_itself_alone_serves_without_waiting_for_othe
     let resolver = Resolver::by(move |_| Ok(own.get().copied().into_iter().collect()));
     let a = start(Plan { seeds: vec!["relay:7401".to_owned()], resolver, ..plan("a", &[]) }).await;
     address.set(a.membership.gossip_address()).unwrap();
-    tokio::time::timeout(TIMEOUT, a.membership.wait_for_nodes(TIMEOUT * 10)).await.expect("the node still waits");
+    tokio::time::timeout(TIMEOUT, a.membership.wait_for_nodes(TIMEOUT * 10))
+        .await
+        .expect("the node still waits")
+        .unwrap();
 }
 
 /// All machines got other addresses, and a name server knows the new ones.
@@ -245,7 +244,9 @@ async fn another_cluster_is_counted_and_never_seen() {
 #[tokio::test]
 async fn a_node_of_another_protocol_is_left_out_and_counted_once() {
     let a = start(plan("a", &[])).await;
-    let _later = gossip_of("b", &a, node_info(PROTOCOL + 1).to_pairs()).await;
+    let b = start(plan("b", &[])).await;
+    b.membership.shared.set("protocol", &(PROTOCOL + 1).to_string()).await;
+    b.membership.shared.gossip_with(a.membership.gossip_address());
     let rejected = |m: &Metrics| m.cluster.connections_refused.get_or_create(&Reason { reason: "version" }).get();
     a.counts("version", |m| rejected(m) > 0).await;
     let _c = start(plan("c", &[&a])).await;
@@ -255,7 +256,40 @@ async fn a_node_of_another_protocol_is_left_out_and_counted_once() {
     assert_eq!(listed, [("node_incompatible".to_owned(), "b".to_owned())]);
 }
 
-/// Gossips as a node of a release without heartbeats, which publishes only these metadata.
+/// Starts a node that announces this version.
+async fn start_as(version: &str, node: &'static str) -> Node {
+    let started = start(plan(node, &[])).await;
+    started.membership.announce_version(version).await;
+    started
+}
+
+#[tokio::test]
+async fn a_node_that_is_too_old_stops_those_that_join_and_is_only_reported_by_the_others() {
+    let (a, old) = (start(plan("a", &[])).await, start_as("0.4.0", "old").await);
+    old.membership.shared.gossip_with(a.membership.gossip_address());
+    a.counts("problem", |metrics| metrics.problems.has(Kind::NodeIncompatible)).await;
+    assert!(a.membership.view().others().next().is_none());
+
+    let b = start(plan("b", &[&old])).await;
+    let refusal = b.membership.wait_for_nodes(TIMEOUT).await.unwrap_err().to_string();
+    assert!(refusal.contains("node old: it runs 0.4.0") && refusal.contains("upgrade to 0.5.0 first"), "{refusal}");
+
+    // Gossip remembers the old run for long after the node has been upgraded.
+    old.kill();
+    a.counts("end of the problem", |metrics| !metrics.problems.has(Kind::NodeIncompatible)).await;
+    let c = start(plan("c", &[&a])).await;
+    c.membership.wait_for_nodes(TIMEOUT).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_node_that_is_too_old_to_send_heartbeats_is_refused_too() {
+    let a = start(plan("a", &[])).await;
+    let info = NodeInfo { version: "0.1.0".into(), ..NodeInfo::new("127.0.0.1:7443".into(), "here".parse().unwrap()) };
+    let _old = gossip_of("old", &a, info.to_pairs()).await;
+    assert_eq!(a.membership.wait_for_nodes(TIMEOUT).await.unwrap_err().node, "old");
+}
+
+/// Runs only the gossip library, as release 0.1 does.
 async fn gossip_of(node: &str, seed: &Node, pairs: Vec<(String, String)>) -> ChitchatHandle {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let address = socket.local_addr().unwrap();
@@ -264,11 +298,9 @@ async fn gossip_of(node: &str, seed: &Node, pairs: Vec<(String, String)>) -> Chi
     let sealer = Sealer::new(&key, &cluster).unwrap();
     let (transport, mut port) = SealedTransport::new(socket, sealer, Partition::default(), Metrics::new());
     tokio::spawn(async move { while port.recv().await.is_ok() {} });
-    let (prior, max_sample) = (Duration::from_millis(400), Duration::from_secs(2));
-    let config = ChitchatConfig {
+    let config = chitchat::ChitchatConfig {
         gossip_interval: Duration::from_millis(100),
         seed_nodes: vec![seed.membership.gossip_address().to_string()],
-        failure_detector_config: FailureDetectorConfig::new(8.0, 5, max_sample, prior, DEAD_MEMORY),
         ..chitchat_config(&cluster, &run(node, 1), address, address)
     };
     chitchat::spawn_chitchat(config, pairs, &transport).await.unwrap()
@@ -278,17 +310,16 @@ async fn gossip_of(node: &str, seed: &Node, pairs: Vec<(String, String)>) -> Chi
 #[tokio::test]
 async fn a_node_whose_metadata_arrives_in_two_parts_is_waited_for() {
     let a = start(plan("a", &[])).await;
-    let pairs = node_info(PROTOCOL).to_pairs();
-    let b = gossip_of("b", &a, pairs[..2].to_vec()).await;
+    let b = start(plan("b", &[])).await;
+    b.membership.shared.handle.with_chitchat(|chitchat| chitchat.self_node_state().delete("region")).await;
+    b.membership.shared.gossip_with(a.membership.gossip_address());
     let mut roster = a.membership.shared.roster.clone();
-    let in_part =
-        |roster: &Roster| roster.live.iter().any(|(id, state)| &*id.node_id == "b" && state.num_key_values() == 2);
+    let in_part = |roster: &Roster| roster.live.keys().any(|id| &*id.node_id == "b");
     assert!(tokio::time::timeout(TIMEOUT, roster.wait_for(in_part)).await.is_ok());
     // A new node makes `a` check the metadata of all nodes.
     let _c = start(plan("c", &[&a])).await;
     a.sees_just(&["a", "c"]).await;
-    b.with_chitchat(|chitchat| pairs[2..].iter().for_each(|(key, value)| chitchat.self_node_state().set(key, value)))
-        .await;
+    b.membership.shared.set("region", "here").await;
     a.sees_just(&["a", "b", "c"]).await;
     assert_eq!(a.metrics.cluster.connections_refused.get_or_create(&Reason { reason: "facts" }).get(), 0);
 }
@@ -302,18 +333,6 @@ async fn a_killed_node_leaves_the_view_and_reports_its_failure() {
     a.sees_just(&["a"]).await;
     a.counts_members("dead", 1).await;
     assert!(b.supervisor.failed().await.starts_with("membership: gossip ended by itself"));
-}
-
-#[tokio::test]
-async fn a_node_of_an_earlier_release_joins_and_its_death_is_noticed() {
-    let a = start(plan("a", &[])).await;
-    let b = start(plan("b", &[&a])).await;
-    let earlier = gossip_of("c", &a, node_info(PROTOCOL).to_pairs()).await;
-    let mut live = earlier.with_chitchat(|chitchat| chitchat.live_nodes_watcher()).await;
-    assert!(tokio::time::timeout(TIMEOUT, live.wait_for(|live| live.len() == 3)).await.is_ok());
-    b.sees_just(&["a", "b", "c"]).await;
-    earlier.abort();
-    b.sees_just(&["a", "b"]).await;
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::roster::{Absence, Roster};
-use super::{GOSSIP_DELAY, MembershipError, Shared};
+use super::{GOSSIP_DELAY, MembershipError, OutdatedNode, Shared};
 use crate::convert;
 use crate::node_info::{LEFT, NodeInfo, NodeInfoError, flag};
 use crate::view::{Member, Superseded, View};
@@ -76,6 +76,7 @@ impl ViewUpdater {
         let mut members = Vec::new();
         let mut incompatible = Vec::new();
         let mut refused = BTreeSet::new();
+        let mut outdated = None;
         let mut incomplete = Incomplete::default();
         let now = Instant::now();
         for (id, state) in &roster.live {
@@ -85,13 +86,17 @@ impl ViewUpdater {
                 Err(NodeInfoError::Unknown) => {}
                 Err(NodeInfoError::Missing(_)) if incomplete.awaits(id, &self.incomplete, now) => {}
                 Err(error) => {
-                    self.refuse(id, error);
+                    self.refuse(id, &error);
                     refused.insert(id.clone());
                     incompatible.push((id.node_id.to_string(), format!("node {} is ignored: {error}", id.node_id)));
+                    if let NodeInfoError::Outdated(why) = error {
+                        outdated = Some(OutdatedNode { node: id.node_id.to_string(), why });
+                    }
                 }
             }
         }
         self.metrics.problems.replace(Kind::NodeIncompatible, incompatible);
+        self.shared.outdated.send_replace(outdated);
         (self.refused, self.incomplete) = (refused, incomplete);
         let (mut view, superseded) = View::assemble(self.mine.clone(), members);
         self.view.send_if_modified(|old| {
@@ -115,17 +120,18 @@ impl ViewUpdater {
         member.run == self.mine.run && member.gossip == self.mine.gossip
     }
 
-    fn refuse(&self, id: &ChitchatId, error: NodeInfoError) {
+    fn refuse(&self, id: &ChitchatId, error: &NodeInfoError) {
         if self.refused.contains(id) {
             return;
         }
-        let reason = if matches!(error, NodeInfoError::Protocol(_)) { "version" } else { "facts" };
+        let reason =
+            if matches!(error, NodeInfoError::Outdated(_) | NodeInfoError::Protocol(_)) { "version" } else { "facts" };
         count(&self.metrics.cluster.connections_refused, reason);
         tracing::warn!(
             node = &*id.node_id,
             gossip = %id.gossip_advertise_addr,
             %error,
-            "ignoring a node: its metadata cannot be used"
+            "ignoring a node"
         );
     }
 

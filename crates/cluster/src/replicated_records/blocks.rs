@@ -2,8 +2,8 @@
 //! its [`Target`]. Each node keeps it both in its store and in its in-memory [`Blocklist`].
 //!
 //! Each node sends every version that is new to it to all other nodes, and sends all its blocks to a node that joins. A
-//! block therefore gets around a broken link, and reaches a node that was down. Nodes of older releases store blocks
-//! but do not enforce them. Blocks are also [copied](crate::copies) to federated clusters.
+//! block therefore gets around a broken link, and reaches a node that was down. Blocks are also
+//! [copied](crate::copies) to federated clusters.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -72,11 +72,6 @@ impl Blocks {
             .iter()
             .filter_map(|(target, (_, record))| Some((*target, StoredBlock::decode(record.value.clone()).ok()?)));
         blocks.filter(|(_, block)| end(block) > time::now()).collect()
-    }
-
-    /// Whether any target that satisfies `matches` has a record, even if its block was lifted.
-    pub fn knows(&self, matches: impl Fn(Target) -> bool) -> bool {
-        self.known.lock().keys().copied().any(matches)
     }
 
     /// Builds the record that sets or replaces the block of a target, without storing it. Returns `None` if the target

@@ -6,9 +6,8 @@
 //! list and later additions to the other nodes. Bits are not cleared until a restart, because a stale bit only costs a
 //! look-up.
 //!
-//! Until a node has the lists of all live nodes, its filter matches the subscription of every mailbox, which also
-//! covers nodes of older releases. A blob waits for the look-up of a refusal, so that part matches every sender only
-//! until the node has read its own store.
+//! Until a node has the lists of all live nodes, its filter matches the subscription of every mailbox. A blob
+//! waits for the look-up of a refusal, so that part matches every sender only until the node has read its own store.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -20,7 +19,6 @@ use prost::Message;
 use tokio::sync::Notify;
 
 use super::{NODE_TIMEOUT, ReplicatedRecords, SharedKind, decode};
-use crate::capabilities::Capability;
 use crate::proto::{PushSlots, RefusedSenders, SharedRecord, frame::Body};
 use crate::view::{Member, View};
 use waystation_domain::digest;
@@ -156,7 +154,7 @@ impl ReplicatedRecords {
 
     /// Sends the slots of a new refusal to all nodes at once, so that even the very next blob is refused.
     pub async fn announce_refusal(&self, mailbox: MailboxKey, sender: &[u8]) {
-        self.announce_slots(slots_of(mailbox, sender).into(), |node| node.info.has(Capability::RefusesSenders)).await;
+        self.announce_slots(slots_of(mailbox, sender).into(), |_| true).await;
     }
 
     async fn announce_slots(&self, slots: Vec<u32>, needs_them: fn(&&Member) -> bool) {
@@ -234,8 +232,7 @@ impl ReplicatedRecords {
     async fn send_round(&self, view: &View, confirmed: &mut HashMap<NodeRun, Option<usize>>) -> bool {
         // Only a node that pushes needs to know that a list is empty.
         let is_empty = self.filter.state.lock().own_list.is_empty();
-        let receivers =
-            view.others().filter(|node| pushes(node) || (node.info.has(Capability::RefusesSenders) && !is_empty));
+        let receivers = view.others().filter(|node| pushes(node) || !is_empty);
         let counts = receivers.map(|node| (node.run.clone(), confirmed.remove(&node.run).flatten()));
         *confirmed = counts.collect();
         let sent = join_all(confirmed.iter_mut().map(|(node, count)| self.send_list(node, count))).await;

@@ -6,7 +6,6 @@ use waystation_store::RecordKind;
 
 /// Which stores keep the records of a kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Home {
     /// Those of the two owner nodes of its id. Other nodes drop their copies after a node has joined.
     Owners,
@@ -18,7 +17,6 @@ pub enum Home {
 
 /// Whether the records of a kind cross to federated clusters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Reach {
     /// They never do, because they are secret or mean nothing there.
     Cluster,
@@ -30,7 +28,6 @@ pub enum Reach {
 
 /// How two versions of a record become one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Merge {
     /// The larger version wins.
     Version,
@@ -42,7 +39,6 @@ pub enum Merge {
 
 /// What removes the records of a kind, apart from their expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Removal {
     /// Nothing does: they belong to no user, are short-lived, or must outlast an erasure.
     Never,
@@ -58,7 +54,6 @@ pub enum Removal {
 
 /// How far the records of a kind may fill the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Room {
     /// They leave the disk's reserve alone.
     Spare,
@@ -70,7 +65,6 @@ pub enum Room {
 
 /// The rules of one kind.
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub struct Rules {
     /// Which stores keep its records.
     pub home: Home,
@@ -89,7 +83,6 @@ macro_rules! shared_kinds {
         $home:ident, $reach:ident, $merge:ident, $removal:ident, $room:ident;)*) => {
         /// A kind of replicated record.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        #[non_exhaustive]
         pub enum SharedKind {
             $($(#[$doc])* $kind,)*
         }

@@ -2,8 +2,8 @@
 //! time both keep their change.
 //!
 //! An entry that only one version has was either added there, or removed in the other. To tell these apart, a list has
-//! a *history*: its latest removals, and the time up to which it is complete. Older releases drop the history when they
-//! change a list, and so does a blank. Such a version replaces all earlier ones.
+//! a *history*: its latest removals, and the time up to which it is complete. A blank has no history, and neither
+//! has a list that was stored before 0.5.0. Such a version replaces all earlier ones.
 
 use std::cmp::Reverse;
 
@@ -172,8 +172,7 @@ pub struct StoredToken {
     pub device_id: Option<String>,
     /// When the phone has last registered the token, in milliseconds since 1970.
     pub updated_at: u64,
-    /// The list's history in hexadecimal. It is in a last element whose time is zero, which older releases take for an
-    /// expired token.
+    /// The list's history in hexadecimal. It is in a last element whose time is zero.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history: Option<String>,
 }

@@ -6,7 +6,6 @@ use crate::proto::SharedRecord;
 use waystation_crypto::ed25519::{PUBLIC_KEY_BYTES, PublicKey};
 
 /// The decoded record of a recovery proof.
-#[non_exhaustive]
 pub struct StoredProof {
     /// The proven key of the client that stored the proof, if it had one. Only that key may replace or purge the proof.
     pub owner: Option<PublicKey>,

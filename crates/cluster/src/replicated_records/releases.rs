@@ -2,8 +2,7 @@
 //! never expires, so that no old copy of a binding can undo it.
 //!
 //! A release is a record of the same kind as a [block](super::blocks), and reaches all nodes and clusters in the same
-//! way. Older releases of the relay ignore it, and never take that kind from another cluster, which therefore cannot
-//! plant one before an upgrade. Another cluster's release counts only if its MAC proves the same operator secret.
+//! way. Another cluster's release counts only if its MAC proves the same operator secret.
 
 use aws_lc_rs::hmac;
 use bytes::Bytes;
@@ -24,7 +23,6 @@ const ID_PREFIX: &str = "name/";
 
 /// The latest release of a name.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Release {
     /// The released name.
     pub name: Principal,

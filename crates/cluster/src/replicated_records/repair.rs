@@ -17,12 +17,11 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::sleep;
 
 use super::kinds::{Home, Rules, SharedKind};
-use super::{PAGE, PREFIX, ReplicatedRecords, decode, hash};
+use super::{PREFIX, ReplicatedRecords, decode, hash};
 use crate::belongings;
-use crate::capabilities::Capability;
 use crate::comparison::{self, CompareError, Comparison, Direction, Other, PAGE_TIMEOUT, ask_node, batches};
 use crate::links::AskError;
-use crate::proto::{self, CompareRows, CopyRows, RowsCompared, RowsCopied, SharedRecord, StoreShared};
+use crate::proto::{self, CompareRows, CopyRows, RowsCompared, RowsCopied, SharedRecord};
 use crate::proto::{frame::Body, reply, row::Row};
 use crate::resync::Resync;
 use crate::view::{Member, View};
@@ -207,9 +206,7 @@ impl ReplicatedRecords {
     ) -> Result<Option<Bytes>, CompareError> {
         let view = self.context.view();
         let is_keeper = |mine: &&Member| keepers.contains_key(&mine.hash);
-        // A node of an older release would send the copies back at its next handover.
-        let are_all_new = view.others().all(|node| node.info.has(Capability::ComparesRows));
-        let mine = view.mine().filter(is_keeper).filter(|_| are_all_new).ok_or(CompareError::Outdated)?;
+        let mine = view.mine().filter(is_keeper).ok_or(CompareError::Outdated)?;
         let page = self.records.scan(&kind.prefix(), Some(after), comparison::PAGE, time::now()).await?;
         let (mut offers, mut drops) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
         for (key, stored) in &page {
@@ -232,13 +229,6 @@ impl ReplicatedRecords {
     /// Sends records to a node, and waits until they are durable there. Returns the versions that it has instead.
     pub(super) async fn send_records(&self, to: &Member, records: Vec<SharedRecord>) -> Result<Vec<Row>, AskError> {
         let mut kept = Vec::new();
-        if !to.info.has(Capability::ComparesRows) {
-            for page in records.chunks(PAGE) {
-                let bodies = page.iter().map(|record| Body::StoreShared(StoreShared { record: Some(record.clone()) }));
-                try_join_all(bodies.map(|body| self.context.links.ask(&to.run, body, PAGE_TIMEOUT))).await?;
-            }
-            return Ok(kept);
-        }
         for batch in batches(records.into_iter().map(Row::Replicated)) {
             let rows = batch.into_iter().map(|row| proto::Row { row: Some(row) }).collect();
             let body = Body::CopyRows(CopyRows { rows, is_complete: false });
@@ -267,11 +257,8 @@ impl Other for Keeper<'_> {
     type Error = CompareError;
     const KEEPS_ALL: bool = false;
 
-    async fn ask(&self, request: CompareRows) -> Result<Option<RowsCompared>, CompareError> {
-        if !self.node.info.has(Capability::ComparesRows) {
-            return Ok(None);
-        }
-        Ok(Some(ask_node(&self.records.context.links, &self.node.run, request, PAGE_TIMEOUT).await?))
+    async fn ask(&self, request: CompareRows) -> Result<RowsCompared, CompareError> {
+        Ok(ask_node(&self.records.context.links, &self.node.run, request, PAGE_TIMEOUT).await?)
     }
 
     fn keeps(&self, key: &[u8]) -> bool {
@@ -299,7 +286,7 @@ impl Other for Keeper<'_> {
 /// Whether the comparisons of `one` node with the `other` repair both stores. That is left to the later run, because a
 /// node compares after its start anyway.
 fn repairs_both(one: &Member, other: &Member) -> bool {
-    let can = |node: &Member| node.info.has(Capability::ComparesRows) && node.info.shared_store.is_none();
+    let can = |node: &Member| node.info.shared_store.is_none();
     can(one) && can(other) && (one.run.generation, one.hash) > (other.run.generation, other.hash)
 }
 

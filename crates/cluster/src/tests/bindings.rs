@@ -5,7 +5,6 @@ use std::ops::Range;
 use tokio::time::Instant;
 
 use super::*;
-use crate::capabilities::Capability;
 use crate::claims::ClaimError;
 
 const KEY: Bytes = Bytes::from_static(b"key");
@@ -188,23 +187,6 @@ async fn new_stores_begin_a_cluster_once_they_are_more_than_half_of_its_nodes() 
     show_each_other(&[&nodes[0], &nodes[1], &nodes[2]]);
     join_all(nodes.iter().map(settles)).await;
     claim_all(&nodes[0], 0..1).await;
-}
-
-#[tokio::test]
-async fn a_node_of_an_older_release_is_handed_the_names_that_it_owns_before_this_one_settles() {
-    let a = Node::start("a", store_with(0..600, KEY, 1).await, &[]).await;
-    let mut older = Node::start("older", Arc::new(memory()), &[]).await;
-    older.member.info.capabilities.remove(Capability::AllBindings);
-    // An older release sends no batches. To imitate that, tell the node that `a` does not accept any.
-    let mut unranked = a.member.clone();
-    unranked.info.capabilities.remove(Capability::AllBindings);
-    older.views.send_replace(Arc::new(View::assemble(older.member.clone(), [unranked]).0));
-    a.views.send_replace(a.view(&[&older]));
-    until("a link", || a.has_link_to(&older)).await;
-    settles(&a).await;
-    for number in 0..600 {
-        assert_eq!(older.cluster.claims.key_here(&name(number)).await, Ok(Some(KEY)));
-    }
 }
 
 #[tokio::test]

@@ -31,7 +31,6 @@ pub struct Policy {
 }
 
 /// The contents of a valid token.
-#[non_exhaustive]
 pub struct Verified {
     /// The user's name at this relay.
     pub subject: String,
@@ -44,7 +43,6 @@ pub struct Verified {
 }
 
 /// Why a token is not valid.
-#[non_exhaustive]
 pub struct Rejected {
     /// All faults of the token. There is at least one, and the client is told only the first.
     pub faults: Vec<Fault>,

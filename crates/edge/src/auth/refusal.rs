@@ -17,7 +17,6 @@ pub const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 refusals! {
     /// Why a client is not admitted. The label is also the reason that the client is told.
-    #[non_exhaustive]
     pub enum AuthRefusal {
         Missing = "token_missing", "RELAY_AUTH_SERVICES";
         TooLarge = "token_too_large";
@@ -42,7 +41,6 @@ refusals! {
 
 /// One thing that is wrong with a token.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Fault {
     /// The reason that the client is told.
     pub refusal: AuthRefusal,

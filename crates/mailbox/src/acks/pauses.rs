@@ -91,7 +91,7 @@ impl Acks {
     }
 }
 
-/// Returns an empty `MailHolds`, which serves as a ping because nodes of all releases answer it at once.
+/// Returns an empty `MailHolds`, which serves as a ping because nodes answer it at once.
 fn ping() -> Body {
     Body::MailHolds(MailHolds::default())
 }

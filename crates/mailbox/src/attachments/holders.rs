@@ -1,5 +1,5 @@
 //! Finds the stores that have blobs of an attachment, and reads and deletes the blobs there. The requests are those for
-//! any mailbox, which older releases answer too.
+//! any mailbox.
 
 use futures::future::join_all;
 
@@ -13,7 +13,6 @@ use waystation_domain::clock::Millis;
 use waystation_domain::ids::StoreId;
 use waystation_domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey};
 use waystation_observe::work::Work;
-use waystation_platform::time;
 use waystation_store::{PageLimit, StoredBlob};
 
 /// The size of a page, which is enough for the largest manifest with its releases. A page always has its first blob.
@@ -128,9 +127,7 @@ impl Attachments {
     /// The manifest goes first. Its tombstone tells the other stores to finish the deletion, whereas a manifest that
     /// had outlived the releases would wait for them again.
     pub(super) async fn delete(&self, attachment: MailboxKey, finished: &Finished) -> Result<(), BlobRefusal> {
-        let (mailbox, until_ms) = (convert::mailbox(&attachment), time::now().0);
-        // An older release treats this as an ordinary purge, and needs the times.
-        let purge = MailPurge { mailbox, released: true, until_ms, your_until_ms: until_ms, ..MailPurge::default() };
+        let purge = MailPurge { mailbox: convert::mailbox(&attachment), released: true, ..MailPurge::default() };
         for holders in [&finished.manifest_holders, &finished.other_holders] {
             if join_all(holders.iter().map(|holder| self.delete_at(holder, &purge))).await.contains(&false) {
                 return Err(BlobRefusal::NoAnswer);

@@ -16,7 +16,7 @@ use crate::local_store::{BlobHeader, Receipt};
 use crate::refusal::BlobRefusal;
 use crate::refused_senders::Verdict;
 use crate::session::{
-    Announcement, Attached, Chained, Origin, Outcome, Session, Stored, Turn, acknowledgment, random_id,
+    Announcement, Chained, Inline, Origin, Outcome, Session, Stored, Turn, acknowledgment, random_id,
 };
 use crate::span::{self, Timer};
 use waystation_domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, charge};
@@ -130,9 +130,9 @@ impl Connections {
     /// Tells the recipient's sessions on all nodes about a stored blob, and schedules a Web Push in case none of them
     /// acknowledges the blob.
     pub(super) fn announce(&self, stored: Stored) {
-        if let Some(Announcement { mailbox, position, attached, lifetime, waker }) = stored {
-            match attached {
-                Some(attached) => self.delivery.attach(mailbox, attached),
+        if let Some(Announcement { mailbox, position, inline, lifetime, waker }) = stored {
+            match inline {
+                Some(inline) => self.delivery.attach(mailbox, inline),
                 None => self.delivery.blob_stored(mailbox, position, false),
             }
             if let Some((push, sender)) = self.push.as_ref().zip(waker) {
@@ -189,14 +189,14 @@ impl Connections {
                     self.store.sweeps.request();
                 }
                 let (position, NewBlob { header, body, .. }) = (BlobPosition { rank, id }, blob);
-                let attached = tail.and_then(|tail| Attached::behind(tail, StoredBlob { position, header, body }));
-                Ok(Some(Announcement { mailbox, position, attached, lifetime, waker }))
+                let inline = tail.and_then(|tail| Inline::behind(tail, StoredBlob { position, header, body }));
+                Ok(Some(Announcement { mailbox, position, inline, lifetime, waker }))
             }
             // Announce a duplicate too. The first put may have succeeded although the store's reply was lost, in which
             // case the blob was never announced.
             (Put::Duplicate(id), _) => {
                 metrics.duplicates.inc();
-                Ok(Some(Announcement { mailbox, position: BlobPosition { rank, id }, attached: None, lifetime, waker }))
+                Ok(Some(Announcement { mailbox, position: BlobPosition { rank, id }, inline: None, lifetime, waker }))
             }
             (Put::Tombstone, _) => {
                 metrics.duplicates.inc();

@@ -60,7 +60,7 @@ impl Connections {
                 this.context.store_failed("device", &error);
             }
             // Messages to a device are ordered by their versions, so the newest need not be the next to deliver.
-            let put = put.map(|stored| stored.map(|news| Announcement { attached: None, ..news }));
+            let put = put.map(|stored| stored.map(|news| Announcement { inline: None, ..news }));
             this.outcome_of(&session, &id, put)
         });
     }

@@ -34,8 +34,7 @@ const MARKS_WHEN_BEHIND: usize = 16;
 pub(super) enum Marks {
     /// Send the marks, and wait for the holder's reply.
     Answered,
-    /// The marks need no reply. The blobs were attached, so their holders run a release that keeps receipts in order by
-    /// itself.
+    /// The marks need no reply, because the holder keeps receipts in order by itself.
     MayBeUnanswered,
     /// Like `MayBeUnanswered`, but first wait briefly for this acknowledgment, which makes the mark unnecessary.
     Delayed(ExpectedAck),
@@ -76,7 +75,7 @@ impl Delivery {
     }
 
     /// Fails with [`Stop::Stale`] if the batch has blobs of a distant holder that is gone or not readable yet.
-    /// The check before a pull is not enough, because attached and prefetched blobs did not come from a recent
+    /// The check before a pull is not enough, because inline and prefetched blobs did not come from a recent
     /// pull.
     pub(super) fn check_distant(&self, to: Recipient<'_>, batch: &[(Holder, StoredBlob)]) -> Result<(), Stop> {
         let holders = batch.chunk_by(|(a, _), (b, _)| a == b).map(|part| part[0].0);

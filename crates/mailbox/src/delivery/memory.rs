@@ -10,7 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::Stop;
-use crate::session::{Attached, MailboxKind, Session};
+use crate::session::{Inline, MailboxKind, Session};
 use waystation_runtime::budget::{Direction, Permit, SMALL_BYTES, step_of};
 use waystation_store::{Page, StoredBlob};
 
@@ -73,7 +73,7 @@ impl Allowance {
         let mut turn = pin!(outbox.account().acquire(Direction::Outgoing, wanted));
         while !outbox.is_closed() {
             session.touch();
-            drop_attached(session);
+            drop_inline(session);
             if let Ok(permit) = tokio::time::timeout(TOUCH_INTERVAL, &mut turn).await {
                 self.0.lock().granted = Some(permit);
                 return true;
@@ -83,20 +83,20 @@ impl Allowance {
     }
 }
 
-/// Charges an attached blob to the session's account. Returns a clone that holds the permit, or `None` if the budget
+/// Charges an inline blob to the session's account. Returns a clone that holds the permit, or `None` if the budget
 /// has no room.
-pub fn admit_attached(session: &Session, attached: &Attached) -> Option<Attached> {
-    let bytes = step_of(session.delivery.lock().attached_bytes(), attached.blob.body.len());
+pub fn admit_inline(session: &Session, inline: &Inline) -> Option<Inline> {
+    let bytes = step_of(session.delivery.lock().inline_bytes(), inline.blob.body.len());
     let permit = session.channel.outbox.account().try_acquire(Direction::Outgoing, session.channel.weight(bytes))?;
-    let mut attached = attached.clone();
-    attached.blob.body = permit.attach(attached.blob.body);
-    Some(attached)
+    let mut inline = inline.clone();
+    inline.blob.body = permit.attach(inline.blob.body);
+    Some(inline)
 }
 
-/// Frees the session's attached blobs, and marks their holders to be read instead.
-fn drop_attached(session: &Session) {
+/// Frees the session's inline blobs, and marks their holders to be read instead.
+fn drop_inline(session: &Session) {
     let mut state = session.delivery.lock();
-    let (blobs, _) = state.take_attached();
+    let (blobs, _) = state.take_inline();
     blobs.iter().for_each(|(holder, _)| state.interrupted(MailboxKind::Blobs, *holder));
 }
 

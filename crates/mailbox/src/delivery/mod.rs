@@ -4,11 +4,11 @@
 //! store with blobs of the mailbox) was read: a blob that arrives while the session is connected is sent once, in
 //! order, and again only on the next connection, until it is acknowledged.
 
-mod attached;
 mod caught_up;
 mod frames;
 mod hints;
 mod holders;
+mod inline;
 mod memory;
 mod merge;
 mod missed;
@@ -230,7 +230,7 @@ impl Delivery {
         let out_of_order = session.delivery.lock().take_out_of_order(kind);
         self.deliver_arrivals(to, &out_of_order).await?;
         if kind == MailboxKind::Blobs {
-            self.deliver_attached(to).await?;
+            self.deliver_inline(to).await?;
         }
         let mut merge = Merge::new(&session.delivery.lock().take_holders(kind));
         let delivered = self.deliver_pages(to, &mut merge).await;

@@ -35,8 +35,7 @@ impl Delivery {
             ahead.forget(holder);
         }
         let mut targets = self.read_missing(to, merge, ahead).await?;
-        // Older releases and federated clusters do not say where they move blobs. In that case the target is known from
-        // its own announcement of the blobs.
+        // A federated cluster does not say where it moves blobs, so that target is known from its own announcement.
         targets.extend(to.session.delivery.lock().take_targets(to.kind).into_iter().map(|target| (target, false)));
         for round in 0.. {
             targets.retain(|(target, is_settled)| !merge.contains(*target) || (!*is_settled && round < MAX_REREADS));

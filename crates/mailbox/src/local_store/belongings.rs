@@ -1,9 +1,9 @@
-//! Lists attachments among the [belongings] of their uploaders, and adds the entries that older releases did not write.
+//! Lists attachments among the [belongings] of their uploaders, and adds the entries that stores from before 0.5.0 lack.
 //!
 //! That takes a reading of the whole store, for which erasures have to wait. A store on disk therefore keeps a *mark*
 //! with the last run that knew all entries to be there, and the run that follows it directly can skip the reading.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,8 +12,6 @@ use tokio::time::Instant;
 
 use super::LocalStore;
 use waystation_cluster::belongings::{self, Entry, MARGIN};
-use waystation_cluster::capabilities::Capability;
-use waystation_cluster::view::View;
 use waystation_domain::clock::Millis;
 use waystation_domain::ids::Generation;
 use waystation_domain::mailbox::MailboxKey;
@@ -34,10 +32,8 @@ const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs
 /// Tracks whether all belongings are listed.
 #[derive(Default)]
 pub struct Belongings {
-    /// Counts the occasions on which belongings may have been stored without their entries.
-    unlisted: AtomicU64,
-    /// How many of those the last reading of the store has covered; `None` before the first.
-    listed: Mutex<Option<u64>>,
+    /// Whether all entries are known to be there. The lock is held while the store is read.
+    is_listed: Mutex<bool>,
     /// Whether somebody has waited for the entries. Readings do not rest from then on.
     is_awaited: AtomicBool,
 }
@@ -63,7 +59,7 @@ impl LocalStore {
         let mark = self.records.get(&mark_key(), time::now()).await?;
         if let Some(expires) = mark.filter(|mark| *mark.value == previous_run.0.to_be_bytes()).and_then(|it| it.expires)
         {
-            *self.belongings.listed.lock().await = Some(0);
+            *self.belongings.is_listed.lock().await = true;
             self.write_mark(expires).await;
         }
         Ok(())
@@ -71,7 +67,7 @@ impl LocalStore {
 
     /// Extends the mark after a sweep that has `begun` at this time, and has renewed the entries of all attachments.
     pub async fn extend_mark(&self, begun: Millis) {
-        if self.belongings.listed.lock().await.is_some() {
+        if *self.belongings.is_listed.lock().await {
             self.write_mark(begun.plus(MARGIN)).await;
         }
     }
@@ -85,22 +81,19 @@ impl LocalStore {
         }
     }
 
-    /// Returns once all belongings in the store are listed. While a node of an older release writes to the same
-    /// database, that takes a reading of the whole store each time.
+    /// Returns once all belongings in the store are listed.
     pub async fn complete_belongings(&self) -> Result<(), StoreError> {
         self.belongings.is_awaited.store(true, Ordering::Relaxed);
         self.list_belongings().await
     }
 
     async fn list_belongings(&self) -> Result<(), StoreError> {
-        let Belongings { unlisted, listed, is_awaited } = &self.belongings;
-        let has_older = has_older_sibling(&self.context.cluster.nodes());
-        let wanted = unlisted.fetch_add(has_older.into(), Ordering::Relaxed) + u64::from(has_older);
-        let mut listed = listed.lock().await;
-        if listed.is_some_and(|listed| listed >= wanted) {
+        let Belongings { is_listed, is_awaited } = &self.belongings;
+        let mut is_listed = is_listed.lock().await;
+        if *is_listed {
             return Ok(());
         }
-        let (covered, begun) = (unlisted.load(Ordering::Relaxed), time::now());
+        let begun = time::now();
         let rest = |step: Instant, goes_on: bool| async move {
             if goes_on && !is_awaited.load(Ordering::Relaxed) {
                 self.context.cluster.rows.pace.rest(step).await;
@@ -123,37 +116,24 @@ impl LocalStore {
             let Some(next) = next else { break };
             (from, step) = (Some(next), rest(step, true).await);
         }
-        *listed = Some(covered);
+        *is_listed = true;
         self.write_mark(begun.plus(MARGIN)).await;
         Ok(())
     }
 
-    /// Lists all belongings now, and again when the last node of an older release has left this database, so that no
-    /// erasure has to wait for that. It never returns.
+    /// Lists all belongings now, so that no erasure has to wait for that. It never returns.
     pub async fn keep_belongings_listed(&self) {
-        let mut views = self.context.cluster.view.clone();
-        loop {
-            let mut backoff = Backoff::new(RETRY.0, RETRY.1);
-            while let Err(error) = self.list_belongings().await {
-                self.context.loop_failed(BELONGINGS, "belongings", &error);
-                backoff.wait().await;
-            }
-            for has_older in [true, false] {
-                if views.wait_for(|view| has_older_sibling(view) == has_older).await.is_err() {
-                    return std::future::pending().await;
-                }
-                self.belongings.unlisted.fetch_add(1, Ordering::Relaxed);
-            }
+        let mut backoff = Backoff::new(RETRY.0, RETRY.1);
+        while let Err(error) = self.list_belongings().await {
+            self.context.loop_failed(BELONGINGS, "belongings", &error);
+            backoff.wait().await;
         }
+        std::future::pending().await
     }
 }
 
 fn mark_key() -> Bytes {
     format!("{}belongings", RecordKind::Lease.prefix()).into()
-}
-
-fn has_older_sibling(view: &View) -> bool {
-    view.siblings().any(|node| !node.info.has(Capability::ComparesRows))
 }
 
 #[cfg(test)]
@@ -176,7 +156,7 @@ mod tests {
             if has_expired {
                 first.extend_mark(Millis(0)).await;
             }
-            // This is how an older release records an erasure: without its entry.
+            // This is how releases before 0.5.0 recorded an erasure: without its entry.
             let erasure = Subject::Devices(&hex::encode([1; 32])).key();
             records.put(erasure, Record::lasting("x"), time::now()).await.unwrap();
 

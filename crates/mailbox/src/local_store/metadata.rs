@@ -7,7 +7,6 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 /// What a recipient is told about a blob.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct BlobHeader {
     /// Sender id as the sender stated it; empty if it stated none.
     pub sender_id: String,
@@ -23,7 +22,6 @@ pub struct DeviceHeader {
 
 /// Addressee of the receipts for a blob. The data is empty if the sender gets no receipts.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Receipt {
     /// Routing id of the connection that sent the blob.
     pub routing_id: String,

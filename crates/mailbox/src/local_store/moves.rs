@@ -31,7 +31,7 @@ pub const MAX_MOVES: usize = 16;
 /// Maximum number of mailboxes whose last target is remembered.
 const MAX_MAILBOXES: u64 = 100_000;
 
-/// Precedes the id of a store. It is not UTF-8, so older releases do not take the store for a federated cluster.
+/// Precedes the id of a store. It is not UTF-8, unlike the name of a federated cluster.
 const STORE_MARK: u8 = 0xff;
 
 /// A place to which blobs move.

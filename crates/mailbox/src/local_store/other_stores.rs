@@ -20,7 +20,7 @@ use waystation_store::{Record, RecordKind, StoreError};
 const PREFIX: &[u8] = RecordKind::SeenStore.prefix().as_bytes();
 
 /// The values of a shared database's record, before and after its evacuation. The records of other stores have an empty
-/// value. Older releases ignore the value.
+/// value.
 const DATABASE: &[u8] = b"database";
 const EVACUATED: &[u8] = b"evacuated";
 

@@ -30,17 +30,10 @@ impl Nodes {
             // Sending fails only if the task that queued the acknowledgment has ended.
             let _ = queued.result.send(result);
         }
-        if let Ok(result) = result.await {
-            return result.map(AckResult::from);
-        }
-        // The holder runs an older release, which handles only the first acknowledgment of a batch. Send this one
-        // separately.
-        let _turn = queue.turns.acquire().await;
-        self.acknowledge_alone(session, holder, ack).await
+        result.await.ok()?.map(AckResult::from)
     }
 
-    /// Sends a batch, and returns the results in order. An older release returns only the first result. If the holder
-    /// does not answer, every result is `None`.
+    /// Sends a batch, and returns the results in order. If the holder does not answer, every result is `None`.
     async fn send_acks(&self, session: &Session, holder: Holder, batch: &[QueuedAck]) -> Vec<Option<Done>> {
         let Some(mut request) = batch.first().and_then(|first| ack_of(session, first.ack)) else { return Vec::new() };
         request.further = batch[1..].iter().map(|queued| convert::message(queued.ack.message)).collect();

@@ -1,5 +1,5 @@
 //! Blobs whose recipient is connected to another node: the node that stores them announces them, and that of the
-//! recipient reads them page by page, unless they have come attached to the announcement.
+//! recipient reads them page by page, unless they have come inline with the announcement.
 
 use std::sync::Arc;
 
@@ -9,9 +9,8 @@ use tokio::time::Instant;
 
 use super::callers::blob_bytes;
 use super::{ClockOffset, Nodes, Remote, convert};
-use crate::session::{Attached, Holder, Pulled, Session};
+use crate::session::{Holder, Inline, Pulled, Session};
 use crate::span::{self, Timer};
-use waystation_cluster::capabilities::Capability;
 use waystation_cluster::index::Topic;
 use waystation_cluster::links::LinkRefused;
 use waystation_cluster::proto::{MailWaiting, PullPage, PullRequest, frame::Body};
@@ -21,13 +20,13 @@ use waystation_domain::mailbox::{BlobPosition, MailboxKey};
 use waystation_platform::time;
 use waystation_store::{Page, StoredBlob};
 
-/// Maximum number of nodes to which a blob is sent attached. If a look-up returns more nodes, most of them are usually
+/// Maximum number of nodes to which a blob is sent inline. If a look-up returns more nodes, most of them are usually
 /// unsettled nodes without a session, which would only drop the blob.
-const MAX_ATTACHED_COPIES: usize = 3;
+const MAX_INLINE_COPIES: usize = 3;
 
-/// Maximum total size of the attached blobs that are waiting for the look-up of their subscribers. Further blobs are
-/// announced without being attached.
-pub(super) const MAX_ATTACHING_BYTES: usize = 16 << 20;
+/// Maximum total size of the inline blobs that are waiting for the look-up of their subscribers. Further blobs are
+/// only announced.
+pub(super) const MAX_INLINING_BYTES: usize = 16 << 20;
 
 /// A holder cannot be read now: it is gone, has not answered, or has not been brought up to date.
 #[derive(Debug)]
@@ -43,11 +42,11 @@ impl Nodes {
     }
 
     /// Like [`Nodes::announce_blob`], and sends the blob along.
-    pub fn announce_attached(self: &Arc<Self>, mailbox: MailboxKey, attached: Attached) {
-        self.announce_with(mailbox, attached.blob.position, false, Some(attached));
+    pub fn announce_inline(self: &Arc<Self>, mailbox: MailboxKey, inline: Inline) {
+        self.announce_with(mailbox, inline.blob.position, false, Some(inline));
     }
 
-    fn announce_with(self: &Arc<Self>, mailbox: MailboxKey, at: BlobPosition, late: bool, attached: Option<Attached>) {
+    fn announce_with(self: &Arc<Self>, mailbox: MailboxKey, at: BlobPosition, late: bool, inline: Option<Inline>) {
         self.store.list(Topic::Blobs, mailbox);
         let waiting = move || MailWaiting {
             mailbox: convert::mailbox(&mailbox),
@@ -55,21 +54,16 @@ impl Nodes {
             late,
             ..MailWaiting::default()
         };
-        let notify = move |this: &Self, subscriber: Remote| {
-            this.notify_once(&subscriber, &this.context.cluster.store, mailbox, waiting());
-        };
-        self.subscriptions.of(&mailbox).into_iter().for_each(|run| notify(self, Remote::Node(run)));
         self.notify_callers(&self.context.cluster.store, mailbox, || MailWaiting {
-            attached: attached.clone().map(|blob| Box::new(convert::attached(blob))),
+            attached: inline.clone().map(|blob| Box::new(convert::inline(blob))),
             ..waiting()
         });
-        let attached =
-            attached.and_then(|attached| self.reserve(attached.blob.body.len()).map(|room| (attached, room)));
+        let inline = inline.and_then(|inline| self.reserve(inline.blob.body.len()).map(|room| (inline, room)));
         self.tell_subscribers(mailbox, move |this, runs| {
-            let attached = attached.filter(|_| runs.len() <= MAX_ATTACHED_COPIES);
+            let inline = inline.filter(|_| runs.len() <= MAX_INLINE_COPIES);
             for run in runs {
-                if !attached.as_ref().is_some_and(|(blob, _room)| this.send_attached(&run, waiting(), blob)) {
-                    notify(this, Remote::Node(run));
+                if !inline.as_ref().is_some_and(|(blob, _room)| this.send_inline(&run, waiting(), blob)) {
+                    this.notify_once(&Remote::Node(run), &this.context.cluster.store, mailbox, waiting());
                 }
             }
         });
@@ -77,17 +71,14 @@ impl Nodes {
 
     /// Reserves room for a blob that waits for the look-up of its subscribers.
     fn reserve(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
-        self.attaching.clone().try_acquire_many_owned(u32::try_from(bytes).ok()?).ok()
+        self.inlining.clone().try_acquire_many_owned(u32::try_from(bytes).ok()?).ok()
     }
 
-    /// Sends an announcement with its blob attached. Returns false if the node runs an older release, or if the blob
-    /// would leave too little room in the link's queue for other frames.
-    fn send_attached(&self, to: &NodeRun, mut waiting: MailWaiting, attached: &Attached) -> bool {
-        let cluster = &self.context.cluster;
-        let takes_it =
-            cluster.view.borrow().members.get(&to.node).is_some_and(|member| member.info.has(Capability::LiveMail));
-        waiting.attached = Some(Box::new(convert::attached(attached.clone())));
-        takes_it && cluster.links.queue_if_room(to, Body::MailWaiting(waiting)).is_ok()
+    /// Sends an announcement with its blob inline. Returns false if the blob would leave too little room in the
+    /// link's queue for other frames.
+    fn send_inline(&self, to: &NodeRun, mut waiting: MailWaiting, inline: &Inline) -> bool {
+        waiting.attached = Some(Box::new(convert::inline(inline.clone())));
+        self.context.cluster.links.queue_if_room(to, Body::MailWaiting(waiting)).is_ok()
     }
 
     /// Notifies a subscriber that a store has blobs of a mailbox, with the positions of out-of-order arrivals.
@@ -150,7 +141,7 @@ impl Nodes {
             Ok(page) => {
                 let pulled = self.decode_page(page, &from, sent);
                 span::pull(timer, &pulled.page.blobs, store.as_str());
-                session.delivery.lock().learn_from(holder, &pulled);
+                session.delivery.lock().set_clock_lead(holder, pulled.clock_lead);
                 Ok(pulled)
             }
             Err(error) => {
@@ -163,8 +154,8 @@ impl Nodes {
     /// Decodes a page that has just arrived. `sent` is the time of its request, which bounds the offset of the holder's
     /// clock.
     pub(super) fn decode_page(&self, page: PullPage, from: &Remote, sent: Millis) -> Pulled {
-        let PullPage { blobs, more, now_ms, moved_to, orders_receipts } = page;
-        let clock_lead = (now_ms > 0).then(|| ClockOffset::between(sent, Millis(now_ms), time::now()).most());
+        let PullPage { blobs, more, now_ms, moved_to, .. } = page;
+        let clock_lead = Some(ClockOffset::between(sent, Millis(now_ms), time::now()).most());
         self.context.metrics.mailbox.pulled.inc_by(blobs.len() as u64);
         let mut blobs: Vec<_> = blobs.into_iter().filter_map(convert::blob_from).collect();
         if matches!(from, Remote::Cluster(_)) {
@@ -174,7 +165,7 @@ impl Nodes {
                 (blob.header, blob.body) = (Bytes::copy_from_slice(&blob.header), Bytes::copy_from_slice(&blob.body));
             }
         }
-        Pulled { page: Page { blobs, more }, moved_to, clock_lead, orders_receipts }
+        Pulled { page: Page { blobs, more }, moved_to, clock_lead }
     }
 }
 
@@ -190,7 +181,7 @@ mod tests {
         let records: Arc<dyn Records> = Arc::new(MemoryRecords::new(1 << 20));
         let blobs: Arc<dyn Mailboxes> = Arc::new(MemoryMailboxes::new());
         let Parts { nodes, .. } = Parts::new(context(records.clone()), &blobs, &records);
-        let waiting = nodes.reserve(MAX_ATTACHING_BYTES).unwrap();
+        let waiting = nodes.reserve(MAX_INLINING_BYTES).unwrap();
         assert!(nodes.reserve(1).is_none());
         drop(waiting);
         assert!(nodes.reserve(1).is_some());

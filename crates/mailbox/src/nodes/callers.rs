@@ -15,7 +15,7 @@ use prost::Message;
 
 use super::{Nodes, Remote, convert};
 use crate::ClusterName;
-use crate::session::MAX_ATTACHED;
+use crate::session::MAX_INLINE;
 use waystation_cluster::federation_api::Caller;
 use waystation_cluster::proto::{
     MailAttached, MailFirstPage, MailHeld, MailInterest, MailWaiting, PullPage, frame::Body,
@@ -31,7 +31,7 @@ pub(super) const MAX_FRAME_BLOB_BYTES: usize = 65 << 10;
 /// Maximum number of first pages in one reply. If more would be needed, the reply has none.
 const MAX_FIRST_PAGES: usize = 16;
 
-/// Maximum number of mailboxes that are being read at once to attach blobs to announcements.
+/// Maximum number of mailboxes that are being read at once to send blobs inline with announcements.
 const MAX_READS: usize = 64;
 
 /// Timeout for reading a page. After this long, the caller would have been faster pulling the page itself.
@@ -41,7 +41,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(1);
 pub type Reads = Mutex<HashMap<(StoreId, MailboxKey), Vec<MailWaiting>>>;
 
 impl Nodes {
-    /// Tells the callers that have subscribed to a mailbox that the store `holder` has blobs for it. Attaches the new
+    /// Tells the callers that have subscribed to a mailbox that the store `holder` has blobs for it. Inlines the new
     /// blob if possible, reading it from the store if necessary.
     pub fn notify_callers(
         self: &Arc<Self>,
@@ -54,7 +54,7 @@ impl Nodes {
             return;
         }
         let waiting = waiting();
-        // PostgreSQL does not report which blob precedes a new one, so its announcements have no blob attached. Reading
+        // PostgreSQL does not report which blob precedes a new one, so its announcements have no blob inline. Reading
         // the blob here is still faster than a pull from the other cluster.
         let is_worth_a_read = waiting.attached.is_none()
             && !waiting.late
@@ -86,7 +86,7 @@ impl Nodes {
         let mut reads = self.reads.lock();
         let has_room = reads.len() < MAX_READS;
         match reads.get_mut(&key) {
-            Some(queue) if queue.len() < MAX_ATTACHED.blobs => queue.push(waiting.clone()),
+            Some(queue) if queue.len() < MAX_INLINE.blobs => queue.push(waiting.clone()),
             None if has_room => {
                 reads.insert(key.clone(), vec![waiting.clone()]);
                 self.context.until_stopped(self.clone().read_and_announce(key));
@@ -101,9 +101,9 @@ impl Nodes {
     async fn read_and_announce(self: Arc<Self>, key: (StoreId, MailboxKey)) {
         let (holder, mailbox) = (&key.0, key.1);
         while let Some(queue) = self.take_queue(&key) {
-            let front = self.read_first_page(holder, mailbox, MAX_ATTACHED).await;
+            let front = self.read_first_page(holder, mailbox, MAX_INLINE).await;
             for mut waiting in queue {
-                waiting.attached = front.as_ref().and_then(|front| blob_to_attach(front, &waiting)).map(Box::new);
+                waiting.attached = front.as_ref().and_then(|front| blob_to_inline(front, &waiting)).map(Box::new);
                 self.send_to_callers(holder, mailbox, &waiting);
             }
         }
@@ -139,12 +139,12 @@ impl Nodes {
         held.confirm = self.windows.to_confirm(caller);
     }
 
-    /// Reads the first page of a mailbox. Returns `None` if the store fails or is slow, runs an older release, or is
-    /// being evacuated, in which case the caller must follow the moved blobs itself.
+    /// Reads the first page of a mailbox. Returns `None` if the store fails or is slow, or is being evacuated, in
+    /// which case the caller must follow the moved blobs itself.
     async fn read_first_page(&self, store: &StoreId, mailbox: MailboxKey, limit: PageLimit) -> Option<PullPage> {
         let read = self.serve_page(Some(store), convert::page_request(mailbox, None, limit));
         let page = tokio::time::timeout(READ_TIMEOUT, read).await.ok()?.ok()?;
-        (page.orders_receipts && page.moved_to.is_empty()).then_some(page)
+        page.moved_to.is_empty().then_some(page)
     }
 
     /// The caller's side of flow control: echoes the byte count that a federated cluster has asked it to confirm. Zero
@@ -159,7 +159,7 @@ impl Nodes {
 }
 
 /// Finds an announced blob in the first page of its mailbox, and returns it with the stamp of its predecessor.
-fn blob_to_attach(front: &PullPage, waiting: &MailWaiting) -> Option<MailAttached> {
+fn blob_to_inline(front: &PullPage, waiting: &MailWaiting) -> Option<MailAttached> {
     let index = front.blobs.iter().position(|blob| blob.place == waiting.place)?;
     let follows = match front.blobs[..index].last() {
         Some(previous) => convert::position_from(previous.place.as_ref()?)?.id.stamp().get(),

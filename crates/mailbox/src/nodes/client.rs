@@ -110,17 +110,8 @@ impl Nodes {
         let queue = session.delivery.lock().ack_queue(holder);
         match queue {
             Some(queue) => self.acknowledge_in_turn(session, holder, &queue, pending).await,
-            None => self.acknowledge_alone(session, holder, pending).await,
+            None => ack_result(self.ask_holder(session, holder, Body::MailAck(ack_of(session, pending)?)).await).ok(),
         }
-    }
-
-    pub(super) async fn acknowledge_alone(
-        &self,
-        session: &Session,
-        holder: Holder,
-        ack: PendingAck,
-    ) -> Option<AckResult> {
-        ack_result(self.ask_holder(session, holder, Body::MailAck(ack_of(session, ack)?)).await).ok()
     }
 
     /// Deletes a message in all other stores of this cluster that have a live node.

@@ -90,8 +90,6 @@ impl ClockOffset {
 pub struct Reading {
     pub time: Millis,
     pub offset: ClockOffset,
-    /// Whether the node runs a release that ignores the author of a purge, and repeats purges without a conversion.
-    pub is_older_release: bool,
 }
 
 /// Identifies a clock: a node or a federated cluster, and optionally one store within that cluster.
@@ -110,8 +108,7 @@ impl Nodes {
         if let Some((_, reading)) = recent {
             return Ok(reading);
         }
-        // The request is a `MailPurge` with a time but no mailbox, because nodes of all releases answer that with their
-        // time.
+        // The request is a `MailPurge` with a time but no mailbox.
         let read = || self.read_time(of, store, MailPurge { until_ms: time::now().0, ..MailPurge::default() });
         let mut best = read().await?;
         for _ in 1..MAX_READINGS {
@@ -154,11 +151,7 @@ impl Nodes {
         let sent = time::now();
         let done = expect_done(self.ask_store(of, store, Body::MailPurge(query)).await?)?;
         let theirs = Millis(done.count);
-        Ok(Reading {
-            time: theirs,
-            offset: ClockOffset::between(sent, theirs, time::now()),
-            is_older_release: !done.yes,
-        })
+        Ok(Reading { time: theirs, offset: ClockOffset::between(sent, theirs, time::now()) })
     }
 }
 

@@ -23,13 +23,6 @@ impl Nodes {
     /// because the other cluster's binding may still be replaced by ours.
     pub(super) async fn has_consent(&self, session: &Session, kind: MailboxKind, cluster: &ClusterName) -> bool {
         let Some(reader) = session.mailbox(kind).and_then(|_| author::of(session, kind)) else { return true };
-        // A cluster of an older release needs no second request for a client without a proof, because it was already
-        // asked when the session's access was decided.
-        if session.who.key.is_none()
-            && self.context.federation().and_then(|client| client.takes_copies(cluster)) == Some(false)
-        {
-            return true;
-        }
         let ask = || async {
             let names = author::names(&reader);
             let keys = self.context.cluster.federation.owners_at(cluster, &names).await.map_err(drop)?;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::session::Attached;
+use crate::session::Inline;
 use waystation_cluster::proto::{MailAttached, MailBlob, MailKnown, MailPlace, PullRequest, frame::Body};
 use waystation_domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey, Stamp};
 use waystation_store::{PageLimit, StoredBlob};
@@ -76,17 +76,17 @@ pub fn known_request(of: MailboxKey, keys: &[MessageKey]) -> Body {
     Body::MailKnown(MailKnown { mailbox: mailbox(&of), messages: messages(keys) })
 }
 
-pub fn attached(Attached { blob, follows }: Attached) -> MailAttached {
+pub fn inline(Inline { blob, follows }: Inline) -> MailAttached {
     MailAttached { header: blob.header, body: blob.body, follows: follows.get() }
 }
 
-/// Decodes an attached blob. Its bytes are slices of a whole batch of frames, so a short blob is copied out, or a slow
+/// Decodes an inline blob. Its bytes are slices of a whole batch of frames, so a short blob is copied out, or a slow
 /// recipient would keep the whole batch in memory.
-pub fn attached_from(MailAttached { header, body, follows }: MailAttached, place: &MailPlace) -> Option<Attached> {
+pub fn inline_from(MailAttached { header, body, follows }: MailAttached, place: &MailPlace) -> Option<Inline> {
     const SHORT_BYTES: usize = 128 << 10;
     let body = if body.len() < SHORT_BYTES { Bytes::copy_from_slice(&body) } else { body };
     let blob = StoredBlob { position: position_from(place)?, header: Bytes::copy_from_slice(&header), body };
-    Some(Attached { blob, follows: Stamp::new(follows)? })
+    Some(Inline { blob, follows: Stamp::new(follows)? })
 }
 
 #[cfg(test)]

@@ -125,7 +125,6 @@ impl Nodes {
         let with_pages = may_read && self.is_readable(&remote);
         let question = Body::MailHolds(MailHolds { mailboxes: convert::mailboxes(&mailboxes_of(session)), with_pages });
         let (timer, sent) = (Timer::start(), time::now());
-        // A cluster of an older release refuses the question.
         let Ok(reply::Body::MailHeld(held)) = self.ask(&remote, question).await else { return None };
         self.confirm_blobs(cluster, held.confirm);
 

@@ -93,21 +93,16 @@ impl Nodes {
                 Lookup::Some(subscriber, mailboxes, fresh) => {
                     self.look_up(&subscriber, convert::mailboxes_from(&mailboxes), fresh).await;
                 }
-                Lookup::All(subscriber) if self.has_index(&subscriber) => {
+                Lookup::All(Remote::Caller(caller)) => {
+                    for shard in 0..SHARDS {
+                        let mailboxes = self.callers.in_shard(shard, |other| *other == caller);
+                        self.look_up(&Remote::Caller(caller), mailboxes.into_iter(), false).await;
+                    }
+                }
+                Lookup::All(subscriber) => {
                     // Only that node knows its mailboxes. If the link is down, it sends them on the next one.
                     let again = MailInterest { again: true, ..MailInterest::default() };
                     let _ = self.send(&subscriber, Body::MailInterest(again));
-                }
-                Lookup::All(subscriber) => {
-                    for shard in 0..SHARDS {
-                        let mailboxes = match &subscriber {
-                            Remote::Node(run) => self.subscriptions.in_shard(shard, |other| other == run),
-                            Remote::Caller(caller) => self.callers.in_shard(shard, |other| other == caller),
-                            // The nodes of a federated cluster subscribe as callers.
-                            Remote::Cluster(_) => Vec::new(),
-                        };
-                        self.look_up(&subscriber, mailboxes.into_iter(), false).await;
-                    }
                 }
             }
         }

@@ -6,8 +6,6 @@
 //! no blob is missed: one of the two finds the other. Over each new link a node has all its mailboxes looked up,
 //! because a notification may be lost.
 //!
-//! Nodes of older releases have no index. Subscriptions are sent to each of them, and theirs are kept here.
-//!
 //! Requests for blobs go to one node of a store. Nodes that share a store still notify each other, and each reads the
 //! store itself.
 //!
@@ -42,8 +40,6 @@ use tokio::sync::Semaphore;
 use super::context::Context;
 use super::local_store::LocalStore;
 use super::session::Registry;
-use waystation_cluster::capabilities::Capability;
-use waystation_cluster::federation_api::Caller;
 use waystation_cluster::index::Topic;
 pub use waystation_cluster::remote::Remote;
 use waystation_domain::ids::{NodeId, NodeRun, StoreId};
@@ -63,20 +59,19 @@ use pending::Pending;
 use subscriptions::Subscriptions;
 use windows::Windows;
 
-/// Client of the other nodes, and table of their subscriptions.
+/// Client of the other nodes, and table of the subscriptions of callers.
 pub struct Nodes {
     context: Arc<Context>,
     sessions: Arc<Registry>,
     store: Arc<LocalStore>,
-    subscriptions: Subscriptions<NodeRun>,
-    callers: Subscriptions<Caller>,
+    callers: Subscriptions,
     /// Whether subscriptions of callers have ended that may still be listed in the index.
     has_void_listings: AtomicBool,
     /// All nodes whose disks may have blobs, whether they are live or not.
     expected: Mutex<BTreeSet<NodeId>>,
     losses: Mutex<Losses>,
-    /// Permits for the bytes of attached blobs that wait for a look-up.
-    attaching: Arc<Semaphore>,
+    /// Permits for the bytes of inline blobs that wait for a look-up.
+    inlining: Arc<Semaphore>,
     /// The number of view changes so far.
     views: AtomicU64,
     lookups: Lookups,
@@ -94,12 +89,11 @@ impl Nodes {
             context,
             sessions,
             store,
-            subscriptions: Subscriptions::new(),
             callers: Subscriptions::new(),
             has_void_listings: AtomicBool::new(false),
             expected: Mutex::default(),
             losses: Mutex::default(),
-            attaching: Arc::new(Semaphore::new(blobs::MAX_ATTACHING_BYTES)),
+            inlining: Arc::new(Semaphore::new(blobs::MAX_INLINING_BYTES)),
             views: AtomicU64::default(),
             lookups: Lookups::default(),
             readings: Readings::default(),
@@ -114,20 +108,13 @@ impl Nodes {
         self.context.cluster.view.borrow().others().map(|member| member.run.clone()).collect()
     }
 
-    /// Whether this is a live node with the capability.
-    pub fn has(&self, remote: &Remote, capability: Capability) -> bool {
-        let Remote::Node(run) = remote else { return false };
-        self.context.cluster.view.borrow().members.get(&run.node).is_some_and(|member| member.info.has(capability))
-    }
-
-    fn has_index(&self, remote: &Remote) -> bool {
-        self.has(remote, Capability::Index)
-    }
-
-    /// Whether a remote's blobs may be delivered. A federated cluster or a node of an older release must have been
-    /// brought up to date over its latest link first.
+    /// Whether a remote's blobs may be delivered. A federated cluster may bind names to other keys after each break of
+    /// its link, so its consents must have been forgotten first.
     pub fn is_readable(&self, from: &Remote) -> bool {
-        self.has(from, Capability::ComparesRows) || self.pending.readable(from).load(Ordering::Relaxed)
+        match from {
+            Remote::Cluster(cluster) => self.pending.readable(cluster).load(Ordering::Relaxed),
+            _ => self.is_live(from),
+        }
     }
 
     /// Calls `tell` with the other nodes that may have subscribed to a mailbox in the index, now or when its owner has
@@ -147,10 +134,8 @@ impl Nodes {
     /// Whether a client of this mailbox seems to be connected, at any node or in any region.
     pub async fn is_subscribed(&self, mailbox: MailboxKey) -> bool {
         self.sessions.of(&mailbox).iter().any(|session| !session.who.send_only)
-            || !self.subscriptions.of(&mailbox).is_empty()
             || !self.callers.of(&mailbox).is_empty()
-            || (self.context.cluster.index.nodes_with(Topic::Subscriptions, mailbox.into()).await.into_iter())
-                .any(|run| self.has_index(&Remote::Node(run)))
+            || !self.context.cluster.index.nodes_with(Topic::Subscriptions, mailbox.into()).await.is_empty()
     }
 
     /// Returns the other stores of this cluster, each with the live node that is asked for it.
@@ -188,7 +173,7 @@ impl Nodes {
 
     pub fn is_live(&self, remote: &Remote) -> bool {
         match remote {
-            Remote::Node(run) => self.context.cluster.nodes().is_live(run),
+            Remote::Node(run) => self.context.cluster.view.borrow().is_live(run),
             Remote::Cluster(cluster) => self.context.cluster.federation.linked_clusters().contains(cluster),
             Remote::Caller(caller) => self.context.federation().is_some_and(|client| client.tenant(*caller).is_some()),
         }

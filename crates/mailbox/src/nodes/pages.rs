@@ -13,6 +13,7 @@ use crate::span::{self, Timer};
 use waystation_cluster::proto::{MailMove, MailPlace, PullPage, PullRequest};
 use waystation_domain::ids::StoreId;
 use waystation_domain::mailbox::MailboxKey;
+use waystation_domain::previous_release::ORDERS_RECEIPTS;
 use waystation_observe::work::Work;
 use waystation_platform::time;
 use waystation_runtime::budget::Direction;
@@ -60,7 +61,7 @@ impl Nodes {
             more: page.more,
             now_ms: time::now().0,
             moved_to,
-            orders_receipts: true,
+            orders_receipts: ORDERS_RECEIPTS,
         })
     }
 

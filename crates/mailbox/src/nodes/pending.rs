@@ -9,6 +9,7 @@ use smallvec::SmallVec;
 use tokio::sync::Notify;
 
 use super::Remote;
+use crate::ClusterName;
 use waystation_cluster::resync::Resync;
 use waystation_domain::ids::{NodeRun, StoreId};
 use waystation_domain::mailbox::{BlobPosition, MailboxKey};
@@ -29,8 +30,8 @@ pub struct Pending {
     pub resync: Resync<Remote>,
     /// Federated clusters that may have missed purges, and nodes whose purges this one may have missed.
     pub purges: Resync<Remote>,
-    /// Whether the blobs of a federated cluster, or of a node of an older release, may be delivered.
-    readable: Mutex<HashMap<Remote, Flag>>,
+    /// Whether the blobs of a federated cluster may be delivered.
+    readable: Mutex<HashMap<ClusterName, Flag>>,
     /// Whether this store has all purges that a node knew when its latest stream began.
     has_purges: Mutex<HashMap<NodeRun, Flag>>,
     /// The notifications that wait, and the number of positions in them.
@@ -41,14 +42,14 @@ pub struct Pending {
 impl Pending {
     /// Begins a resync over a new link to a remote.
     pub fn link_up(&self, to: Remote) {
-        self.readable.lock().insert(to.clone(), Flag::default());
-        if matches!(to, Remote::Cluster(_)) {
+        if let Remote::Cluster(cluster) = &to {
+            self.readable.lock().insert(cluster.clone(), Flag::default());
             self.purges.restart(to.clone());
         }
         self.resync.restart(to);
     }
 
-    pub fn readable(&self, from: &Remote) -> Flag {
+    pub fn readable(&self, from: &ClusterName) -> Flag {
         self.readable.lock().get(from).cloned().unwrap_or_default()
     }
 
@@ -71,14 +72,10 @@ impl Pending {
 
     pub fn keep(&self, is_live: impl Fn(&NodeRun) -> bool) {
         self.has_purges.lock().retain(|run, _| is_live(run));
-        self.readable.lock().retain(|to, _| match to {
-            Remote::Node(run) => is_live(run),
-            Remote::Cluster(_) | Remote::Caller(_) => true,
-        });
     }
 
-    pub fn remove(&self, to: &Remote) {
-        self.readable.lock().remove(to);
+    pub fn remove(&self, cluster: &ClusterName) {
+        self.readable.lock().remove(cluster);
     }
 
     /// Queues a notification: `holder` stores blobs of the mailbox. `out_of_order`: the position of one that arrived

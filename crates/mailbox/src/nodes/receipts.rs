@@ -12,11 +12,11 @@ use bytes::Bytes;
 use super::{Nodes, Remote};
 use crate::local_store::Receipt;
 use crate::session::{Session, acknowledgment};
-use waystation_cluster::capabilities::Capability;
 use waystation_cluster::index::Topic;
 use waystation_cluster::proto::{MailInterest, MailNotice, frame::Body};
 use waystation_domain::ids::NodeRun;
 use waystation_domain::mailbox::MailboxKey;
+use waystation_domain::previous_release::INTEREST_ONCE;
 use waystation_wire::vauchi::payload::Status;
 
 impl Nodes {
@@ -26,9 +26,8 @@ impl Nodes {
         for Receipt { routing_id, message_id } in receipts.iter().flatten().filter_map(Receipt::decode) {
             let received = status == Status::ReceivedByRecipient;
             let notice = MailNotice { routing_id, message_id, received };
-            let mut sent = self.send_receipt_here(&notice) + self.send_receipt_to_callers(&notice);
+            let sent = self.send_receipt_here(&notice) + self.send_receipt_to_callers(&notice);
             let mailbox = MailboxKey::blobs(&notice.routing_id);
-            sent += self.send_receipt_to(&self.subscriptions.of(&mailbox), &notice);
             self.tell_other_sessions(mailbox, move |this, runs| {
                 if sent + this.send_receipt_to(&runs, &notice) == 0 {
                     this.context.metrics.mailbox.receipts_dropped.inc();
@@ -44,7 +43,7 @@ impl Nodes {
         mailbox: MailboxKey,
         tell: impl FnOnce(&Self, Vec<NodeRun>) + Send + 'static,
     ) {
-        let session = self.sessions.of(&mailbox).into_iter().next().filter(|_| self.all_report_sessions());
+        let session = self.sessions.of(&mailbox).into_iter().next();
         let Some(session) = session else { return self.tell_subscribers(mailbox, tell) };
         if session.elsewhere.is_known_empty(self.views.load(Ordering::SeqCst)) {
             return tell(self, Vec::new());
@@ -85,16 +84,8 @@ impl Nodes {
     /// Tells other nodes with sessions of a mailbox that this node has one too. If the report is lost, the next resync
     /// repeats it.
     pub(super) fn report_session(&self, to: Vec<NodeRun>, mailbox: &MailboxKey) {
-        if self.all_report_sessions() {
-            let report = MailInterest { once: true, asks: true, ..MailInterest::default() };
-            self.announce_to(to.into_iter().map(Remote::Node), mailbox, report);
-        }
-    }
-
-    /// Whether all other nodes report their new sessions. Older releases do not, so while one is in the cluster, every
-    /// receipt needs a look-up.
-    fn all_report_sessions(&self) -> bool {
-        self.context.cluster.view.borrow().others().all(|member| member.info.has(Capability::LiveMail))
+        let report = MailInterest { once: INTEREST_ONCE, asks: true, ..MailInterest::default() };
+        self.announce_to(to.into_iter().map(Remote::Node), mailbox, report);
     }
 
     /// Returns how many of the nodes' links have taken the receipt.

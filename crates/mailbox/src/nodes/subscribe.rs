@@ -1,4 +1,4 @@
-//! Lists this node's subscriptions in the index, sends them to older nodes and federated clusters, and keeps theirs.
+//! Lists this node's subscriptions in the index, sends them to federated clusters, and keeps those of callers.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,7 +9,6 @@ use futures::StreamExt;
 use super::{NODE_TIMEOUT, Nodes, Remote, convert};
 use crate::ClusterName;
 use crate::session::SHARDS;
-use waystation_cluster::capabilities::Capability;
 use waystation_cluster::convert::principal as principal_to_wire;
 use waystation_cluster::federation_api::Caller;
 use waystation_cluster::index::Topic;
@@ -17,6 +16,7 @@ use waystation_cluster::links::{AskError, LinkRefused};
 use waystation_cluster::proto::{Bound, MailInterest, frame::Body};
 use waystation_domain::ids::NodeRun;
 use waystation_domain::mailbox::MailboxKey;
+use waystation_domain::previous_release::{INTEREST_ONCE, TAKES_BLOBS};
 use waystation_domain::principal::Principal;
 
 /// Maximum number of mailboxes in one frame.
@@ -29,8 +29,8 @@ impl Nodes {
     /// Subscribes to a mailbox in this cluster and all others, because a session of it has begun. Call this under the
     /// lock of the [registry](crate::session::Registry).
     pub fn subscribe(&self, mailbox: &MailboxKey) {
-        self.announce(mailbox, MailInterest { asks: true, ..MailInterest::default() });
-        let interest = MailInterest { asks: true, fresh: true, takes_blobs: true, ..MailInterest::default() };
+        self.context.cluster.index.insert(Topic::Subscriptions, (*mailbox).into());
+        let interest = MailInterest { asks: true, fresh: true, takes_blobs: TAKES_BLOBS, ..MailInterest::default() };
         self.announce_to_federation(mailbox, interest);
     }
 
@@ -49,22 +49,9 @@ impl Nodes {
     /// Ends the subscription to a mailbox without sessions on this node. Call this under the lock of the registry.
     pub fn unsubscribe(&self, mailbox: &MailboxKey) {
         if self.callers.of(mailbox).is_empty() {
-            self.announce(mailbox, MailInterest { over: true, ..MailInterest::default() });
+            self.context.cluster.index.remove(Topic::Subscriptions, (*mailbox).into());
         }
         self.announce_to_federation(mailbox, MailInterest { over: true, ..MailInterest::default() });
-    }
-
-    /// Sends a change of this node's subscription, for its own sessions and those of its callers, to the index and to
-    /// the nodes without one.
-    fn announce(&self, mailbox: &MailboxKey, change: MailInterest) {
-        let cluster = &self.context.cluster;
-        match change.over {
-            true => cluster.index.remove(Topic::Subscriptions, (*mailbox).into()),
-            false => cluster.index.insert(Topic::Subscriptions, (*mailbox).into()),
-        }
-        let view = cluster.nodes();
-        let older = view.others().filter(|member| !member.info.has(Capability::Index));
-        self.announce_to(older.map(|member| Remote::Node(member.run.clone())), mailbox, change);
     }
 
     /// Has the stores of this cluster report their blobs of a mailbox to which a caller has subscribed.
@@ -75,8 +62,8 @@ impl Nodes {
             let shared = view.other_stores_of(&[]).map(|member| member.run.clone());
             let shared: Vec<_> = shared.filter(|run| !nodes.contains(run)).collect();
             nodes.extend(shared);
-            let once = MailInterest { once: true, fresh, ..MailInterest::default() };
-            this.announce_to(nodes.into_iter().map(Remote::Node), &mailbox, once);
+            let interest = MailInterest { once: INTEREST_ONCE, fresh, ..MailInterest::default() };
+            this.announce_to(nodes.into_iter().map(Remote::Node), &mailbox, interest);
             // Another node of this store may have written a blob before the subscription was listed.
             if view.siblings().next().is_some() {
                 this.lookups.add(Remote::Caller(caller), convert::mailbox(&mailbox), fresh);
@@ -126,14 +113,12 @@ impl Nodes {
     }
 
     /// Sends all subscriptions anew, no more at a time than the link can queue. Another node gets those of this node's
-    /// callers too; if it has an index, it only looks them up.
+    /// callers too, and only looks them up.
     pub async fn send_subscriptions(&self, to: &Remote) -> Result<(), LinkRefused> {
         // This is a request and not a notification, because a node that is still starting drops frames.
-        let anew =
-            MailInterest { anew: true, takes_blobs: matches!(to, Remote::Cluster(_)), ..MailInterest::default() };
+        let anew = MailInterest { anew: true, takes_blobs: TAKES_BLOBS, ..MailInterest::default() };
         confirmed(self.ask(to, Body::MailInterest(anew)).await)?;
         let mut sent = 0;
-        let once = self.has_index(to);
         for shard in 0..SHARDS {
             // The lock keeps these frames in one order with the changes that sessions cause.
             self.sessions.locked_shard(shard, |mut mailboxes| {
@@ -143,7 +128,10 @@ impl Nodes {
                 sent += mailboxes.len();
                 mailboxes.chunks(FRAME_MAILBOXES).try_for_each(|mailboxes| {
                     let mailboxes = convert::mailboxes(mailboxes);
-                    self.send(to, Body::MailInterest(MailInterest { mailboxes, once, ..MailInterest::default() }))
+                    self.send(
+                        to,
+                        Body::MailInterest(MailInterest { mailboxes, once: INTEREST_ONCE, ..MailInterest::default() }),
+                    )
                 })
             })?;
             if sent >= UNCONFIRMED {
@@ -156,41 +144,27 @@ impl Nodes {
     }
 
     pub fn node_subscribes(&self, from: &NodeRun, interest: MailInterest) {
-        if interest.anew {
-            self.subscriptions.reset(from);
-            let node = Remote::Node(from.clone());
-            // A node that is not in the view gets no reply, and so repeats this.
-            if self.is_live(&node) {
-                self.pending
-                    .expect_purges_of(from, self.is_sibling(&node) || !self.has(&node, Capability::ComparesRows));
-            }
+        let node = Remote::Node(from.clone());
+        // A node that is not in the view gets no reply, and so repeats this.
+        if interest.anew && self.is_live(&node) {
+            self.pending.expect_purges_of(from, self.is_sibling(&node));
         }
         if interest.again {
-            self.pending.resync.request(Remote::Node(from.clone()));
+            self.pending.resync.request(node.clone());
         }
         for mailbox in convert::mailboxes_from(&interest.mailboxes) {
             self.sessions.of(&mailbox).iter().for_each(|session| session.elsewhere.reported());
         }
-        for mailbox in convert::mailboxes_from(&interest.mailboxes).filter(|_| !interest.once) {
-            if interest.over {
-                self.subscriptions.remove(from, &mailbox);
-            } else if !self.subscriptions.add(from, mailbox) {
-                self.context.metrics.drop_one("mailbox", "interests");
-            }
-        }
-        if !interest.over && !interest.asks && !interest.mailboxes.is_empty() {
-            self.lookups.add(Remote::Node(from.clone()), interest.mailboxes, interest.fresh);
+        if !interest.asks && !interest.mailboxes.is_empty() {
+            self.lookups.add(node, interest.mailboxes, interest.fresh);
         }
     }
 
     /// Handles a change of a caller's subscriptions, and repeats it inside this cluster.
     pub fn caller_subscribes(self: &Arc<Self>, caller: Caller, interest: MailInterest) {
-        if interest.takes_blobs {
-            self.windows.open(caller);
-        }
+        self.windows.open(caller);
         self.windows.confirm(caller, interest.confirmed);
         if interest.anew {
-            self.context.cluster.copies.caller_has_resynced(caller);
             self.callers.reset(&caller);
             self.has_void_listings.store(true, Ordering::Relaxed);
         }
@@ -200,13 +174,13 @@ impl Nodes {
                 if interest.over {
                     self.callers.remove(&caller, &mailbox);
                     if !has_sessions && self.callers.of(&mailbox).is_empty() {
-                        self.announce(&mailbox, MailInterest { over: true, ..MailInterest::default() });
+                        self.context.cluster.index.remove(Topic::Subscriptions, mailbox.into());
                     }
                     return true;
                 }
                 let is_kept = self.callers.add(&caller, mailbox);
                 if is_kept {
-                    self.announce(&mailbox, MailInterest { fresh: interest.fresh, ..MailInterest::default() });
+                    self.context.cluster.index.insert(Topic::Subscriptions, mailbox.into());
                     if !interest.asks {
                         self.find_holders_for(caller, mailbox, interest.fresh);
                     }
@@ -227,9 +201,6 @@ impl Nodes {
     pub fn caller_left(&self, caller: Caller) {
         self.callers.keep(|other| *other != caller);
         self.windows.close(caller);
-        // This node repeated the caller's subscriptions as its own, so it sends the older nodes all subscriptions anew.
-        let older = self.others().into_iter().map(Remote::Node).filter(|node| !self.has_index(node));
-        older.for_each(|node| self.pending.resync.request(node));
         self.has_void_listings.store(true, Ordering::Relaxed);
     }
 
@@ -246,14 +217,12 @@ impl Nodes {
 
     pub fn keep(&self, is_live: impl Fn(&NodeRun) -> bool) {
         self.views.fetch_add(1, Ordering::SeqCst);
-        self.subscriptions.keep(&is_live);
         self.pending.keep(is_live);
     }
 
     /// Removes subscriptions that have ended with their link, here and in the index.
     pub async fn sweep(&self) {
-        let left = self.subscriptions.sweep() + self.callers.sweep();
-        self.context.metrics.mailbox.subscriptions.set(left as i64);
+        self.context.metrics.mailbox.subscriptions.set(self.callers.sweep() as i64);
         if !self.has_void_listings.swap(false, Ordering::Relaxed) {
             return;
         }

@@ -32,15 +32,11 @@ impl Offload {
             self.targets.lock().forget_refusals();
             let devices = self.store.devices().await?;
             self.move_to_neighbours(Purpose::Evacuate(&devices), Fill::Threshold, report).await?;
-            // Messages between devices go last: a cluster of an older release refuses them, and then takes nothing for a
-            // while.
-            for scope in [Scope::Blobs].into_iter().chain(is_last.then_some(Scope::Everything)) {
-                let before = self.store.blobs.usage().await?.blobs;
-                // A node that stays and is just restarting may have room.
-                if before > 0 && (staying == 0 || self.candidates().await.len() as u64 >= staying) {
-                    self.run_in(scope, Goal::Fast(0.0), &mut |moved| report(before.saturating_sub(moved.blobs)))
-                        .await?;
-                }
+            let before = self.store.blobs.usage().await?.blobs;
+            // A node that stays and is just restarting may have room.
+            if before > 0 && (staying == 0 || self.candidates().await.len() as u64 >= staying) {
+                let scope = if is_last { Scope::Everything } else { Scope::Blobs };
+                self.run_in(scope, Goal::Fast(0.0), &mut |moved| report(before.saturating_sub(moved.blobs))).await?;
             }
             self.move_to_neighbours(Purpose::Evacuate(&devices), Fill::Whole, report).await?;
             let left = self.store.blobs.usage().await?.blobs;

@@ -134,11 +134,7 @@ impl Offload {
         if has_failed || !gossiped.is_none_or(is_emptier) {
             return None;
         }
-        let mut room = self.room_at(store).await?.or_else(|| {
-            // The gossip of an older release does not show yet what another node has just given it.
-            let StorageCapacity { used, max } = gossiped.filter(|_| here.is_none() || fill == Fill::Whole)?;
-            Some(self.room_in(StorageCapacity { used: self.targets.lock().used_by(store, used, now), max }))
-        })?;
+        let mut room = self.room_at(store).await?;
         room.limit = match fill {
             Fill::Threshold => room.threshold.min(fair_share::ceiling(room.max, room.max)),
             Fill::Whole => room.max,
@@ -245,7 +241,6 @@ impl Offload {
     ) -> Result<(StoreId, Sent), StoreError> {
         let target = Target::Store(to.store.clone());
         let blobs: Vec<_> = to.share.iter().map(|index| blobs[*index].clone()).collect();
-        self.targets.lock().filled(&to.store, to.room.used, Instant::now());
         let sent = if let Purpose::Evacuate(devices) = purpose {
             let sent = self.transfer(&target, Transfer { blobs: &blobs, devices, here }, lease).await?;
             sent.unwrap_or_else(|| Sent { closed: true, ..Sent::default() })

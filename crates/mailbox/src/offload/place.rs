@@ -101,28 +101,23 @@ impl Offload {
         }
         let StorageCapacity { used, max } = self.capacity().await?;
         let max = self.store.blobs.spare_bytes().map_or(max, |spare| max.min(used + spare));
-        Ok(Some(self.room_in(StorageCapacity { used, max })))
-    }
-
-    /// Returns the room of a store that has the settings of this node.
-    pub(super) fn room_in(&self, StorageCapacity { used, max }: StorageCapacity) -> MailRoom {
         let parts = [self.settings.threshold, self.settings.refuse.unwrap_or(0.0)];
         let [threshold, limit] = parts.map(|part| (max as f64 * part) as u64);
-        MailRoom { used, max, threshold, limit }
+        Ok(Some(MailRoom { used, max, threshold, limit }))
     }
 
-    /// Asks the node of another store how full that is. The inner `None` means that it has answered without telling.
-    pub(super) async fn room_at(&self, store: &StoreId) -> Option<Option<MailRoom>> {
+    /// Asks the node of another store how full that is. Returns `None` if it accepts no blobs, or does not answer.
+    pub(super) async fn room_at(&self, store: &StoreId) -> Option<MailRoom> {
         let (node, question) = (self.nodes.node_of(store)?, Body::MailCopies(MailCopies::default()));
         match self.context.cluster.links.ask(&node, question, NODE_TIMEOUT).await.ok()? {
-            reply::Body::MailStandings(answer) => Some(answer.room),
+            reply::Body::MailStandings(answer) => answer.room,
             _ => None,
         }
     }
 
-    /// Returns the stores that accept blobs and tell their room.
+    /// Returns the stores that accept blobs.
     pub(super) async fn candidates(&self) -> Vec<Candidate> {
-        let ask = async |(store, _)| Some(Candidate::new(StoreId::clone(&store), self.room_at(&store).await??));
+        let ask = async |(store, _)| Some(Candidate::new(StoreId::clone(&store), self.room_at(&store).await?));
         let (here, others) = tokio::join!(self.room(), join_all(self.nodes.other_stores().into_iter().map(ask)));
         let here = here.inspect_err(|error| self.context.store_failed("import", error)).ok().flatten();
         let here = here.map(|room| Candidate::new(self.context.cluster.store.clone(), room));

@@ -173,7 +173,7 @@ impl Offload {
 
     /// Whether accepting a blob of `bytes` would only force this store to offload one of its own, although the offering
     /// store is hardly fuller. Always false if `source` reports no maximum, which means that it must get rid of the
-    /// blob regardless, or runs an older release.
+    /// blob regardless.
     fn would_swap(&self, source: StorageCapacity, here: StorageCapacity, bytes: u64) -> bool {
         source.max > 0 && here.would_exceed(self.settings.threshold, bytes) && source.transferable_to(&here) == 0
     }

@@ -27,7 +27,7 @@ const OFFER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for another node to store blobs. It is shorter than that of an offer, which a node may pass on.
 pub const STORE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Marks a blob as moved between clusters, however often it was. Clusters of all releases refuse a larger number.
+/// Marks a blob as moved between clusters, however often it was. Clusters refuse a larger number.
 const HOPS: u8 = 1;
 
 /// The blobs of one transfer.

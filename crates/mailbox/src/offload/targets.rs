@@ -7,7 +7,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::local_store::Target;
-use waystation_domain::ids::StoreId;
 use waystation_domain::mailbox::BlobId;
 
 /// Time for which a refused blob is not offered to the same target.
@@ -24,17 +23,12 @@ const CLOSED_TIME: Duration = Duration::from_secs(10);
 /// slow.
 const LAG: Duration = Duration::from_secs(6);
 
-/// The same time for a store of this cluster whose use is known from gossip, which spreads a change of load slowly.
-const GOSSIP_LAG: Duration = Duration::from_secs(30);
-
 #[derive(Debug, Default)]
 pub struct Targets {
     refusals: HashMap<(Target, BlobId), Instant>,
     closed: HashMap<Target, Instant>,
     /// Target, time and bytes.
     offers: Vec<(Target, Instant, u64)>,
-    /// The bytes that stores of this cluster held after the last blobs from here, and when that was.
-    filled: HashMap<StoreId, (u64, Instant)>,
 }
 
 impl Targets {
@@ -68,17 +62,6 @@ impl Targets {
     pub fn offered(&mut self, target: &Target, bytes: u64, now: Instant) {
         self.offers.retain(|(_, at, _)| now.duration_since(*at) < LAG);
         self.offers.push((target.clone(), now, bytes));
-    }
-
-    pub fn filled(&mut self, store: &StoreId, used: u64, now: Instant) {
-        self.filled.retain(|_, (_, at)| now.duration_since(*at) < GOSSIP_LAG);
-        self.filled.insert(store.clone(), (used, now));
-    }
-
-    /// Returns the bytes that a store probably holds, if gossip says `reported`.
-    pub fn used_by(&self, store: &StoreId, reported: u64, now: Instant) -> u64 {
-        let recent = self.filled.get(store).filter(|(_, at)| now.duration_since(*at) < GOSSIP_LAG);
-        recent.map_or(reported, |(used, _)| reported.max(*used))
     }
 
     /// Returns the bytes offered to a target that its reported use may not include.

@@ -30,7 +30,6 @@ const PARALLEL: usize = 16;
 
 /// The result of an erasure.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Erased {
     /// The number of the user's names that are bound to a key.
     pub names: u64,

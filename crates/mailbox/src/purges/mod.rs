@@ -17,7 +17,6 @@
 //! | `steps` | corrects the times of purges after this node's clock has jumped |
 
 mod erase;
-mod older;
 mod recent;
 mod records;
 mod resend;
@@ -129,8 +128,8 @@ impl Purges {
         Ok(self.purge_everywhere(MailPurge { author, ..subject.purge() }).await?.deleted)
     }
 
-    /// Returns the epoch for a new purge. It exceeds all known epochs of the subjects, because older releases order
-    /// purges by epoch. A random increment keeps two nodes that know the same purges from choosing the same epoch.
+    /// Returns the epoch for a new purge. It exceeds all known epochs of the subjects, so that it differs from each of
+    /// them. A random increment keeps two nodes that know the same purges from choosing the same epoch.
     async fn next_epoch(&self, subjects: &[Subject<'_>]) -> Result<u64, StoreError> {
         let mut last = time::now().0 << 16;
         for subject in subjects {
@@ -177,8 +176,7 @@ impl Purges {
         {
             return Ok(Purged { deleted: self.store.purge_all(mailbox).await?, is_safe: true });
         }
-        // Cap the time at the present. An older release sends the time unconverted, so it lies in the future if that
-        // node's clock is ahead.
+        // Cap the time at the present. It can lie in the future if a clock was set back since it was converted.
         let purge = MailPurge { until_ms: purge.until_ms.min(self.observe_clock().now.0), ..purge.clone() };
         if !self.admit(&purge).await? {
             return Ok(Purged::NOTHING);

@@ -4,7 +4,7 @@
 //! Each mailbox has one record, which holds the latest purge of each [author](crate::author). Keeping only the
 //! latest purge overall would not do: a stranger's purge could replace the rightful owner's, and later turn out to be
 //! void. For the same reason an erasure stays beside later purges, which do less. The record's value begins with the
-//! latest purge, which is the only one that the oldest releases read.
+//! latest purge.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ pub const MIN_KEPT: usize = 1 << 17;
 const QUOTA_PER_RECORD: u64 = 1 << 10;
 
 /// The earlier purges in a record. They are appended to the encoded latest purge, under a field number that `MailPurge`
-/// reserves, so that older releases skip them.
+/// reserves, so a record with one purge is simply that purge.
 #[derive(Clone, PartialEq, Message)]
 struct Earlier {
     #[prost(message, repeated, tag = "15")]

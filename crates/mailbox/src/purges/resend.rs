@@ -17,8 +17,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{Purges, Subject, records};
 use crate::author;
-use crate::nodes::{NODE_TIMEOUT, Remote};
-use waystation_cluster::capabilities::Capability;
+use crate::nodes::{NODE_TIMEOUT, Remote, unexpected_reply};
 use waystation_cluster::comparison::{CompareError, Comparison, Direction, Other, PAGE_TIMEOUT, ask_node};
 use waystation_cluster::links::{AskError, LinkRefused};
 use waystation_cluster::proto::{CompareRows, MailPurge, RowsCompared, frame::Body, reply};
@@ -72,7 +71,7 @@ impl Purges {
     }
 
     /// Compares all purges with a remote, and repeats each page that fails for as long as the remote is live.
-    pub(super) async fn compare(self: &Arc<Self>, with: &Remote, direction: Direction) -> Result<(), LinkRefused> {
+    async fn compare(self: &Arc<Self>, with: &Remote, direction: Direction) -> Result<(), LinkRefused> {
         let prepare = if matches!(with, Remote::Node(_)) { Comparison::with_node } else { Comparison::with_cluster };
         let mut comparison = prepare(&self.context.cluster.rows, PURGES.into(), direction);
         let other = Exchange { purges: self, with, timeout: PAGE_TIMEOUT, sending: Mutex::new(()) };
@@ -133,12 +132,8 @@ impl Purges {
             if Instant::now() >= deadline {
                 return false;
             }
-            let has_learnt = match self.nodes.has(&node, Capability::ComparesRows) {
-                // While this node's database is stalled, the delivery holds back whatever may have been purged.
-                true => cluster.unless_stalled(self.fetch(&node, subjects)).await.unwrap_or(true),
-                false => self.has_older_sent_all(&node).await,
-            };
-            if has_learnt {
+            // While this node's database is stalled, the delivery holds back whatever may have been purged.
+            if cluster.unless_stalled(self.fetch(&node, subjects)).await.unwrap_or(true) {
                 has_one.store(true, Ordering::Relaxed);
                 break;
             }
@@ -168,24 +163,14 @@ impl Purges {
 impl Other for Exchange<'_> {
     type Error = CompareError;
 
-    async fn ask(&self, request: CompareRows) -> Result<Option<RowsCompared>, CompareError> {
+    async fn ask(&self, request: CompareRows) -> Result<RowsCompared, CompareError> {
         let Purges { context, nodes, .. } = &**self.purges;
-        match self.with {
-            Remote::Node(node) if nodes.has(self.with, Capability::ComparesRows) => {
-                Ok(Some(ask_node(&context.cluster.links, node, request, self.timeout).await?))
-            }
-            Remote::Cluster(cluster)
-                if context.federation().and_then(|all| all.takes_copies(cluster)) == Some(true) =>
-            {
-                match nodes.ask(self.with, Body::CompareRows(request)).await {
-                    Ok(reply::Body::RowsCompared(compared)) => Ok(Some(compared).filter(|it| it.knows_purges)),
-                    Ok(_) | Err(AskError::Failed(_)) => Ok(None),
-                    Err(error) => Err(error.into()),
-                }
-            }
-            // The node may have left the view, and then its capabilities are unknown.
-            _ if !nodes.is_live(self.with) => Err(CompareError::Outdated),
-            _ => Ok(None),
+        if let Remote::Node(node) = self.with {
+            return Ok(ask_node(&context.cluster.links, node, request, self.timeout).await?);
+        }
+        match nodes.ask(self.with, Body::CompareRows(request)).await? {
+            reply::Body::RowsCompared(compared) => Ok(compared),
+            _ => Err(unexpected_reply().into()),
         }
     }
 
@@ -194,7 +179,7 @@ impl Other for Exchange<'_> {
         for some in rows.chunks(PARALLEL) {
             // Read the receiver's clock once, so that these purges all find the reading cached.
             purges.nodes.clock(to, None).await?;
-            let pass_on = matches!(to, Remote::Cluster(_)) && !purges.clusters().all(|one| purges.nodes.is_live(&one));
+            let pass_on = !purges.clusters().all(|one| purges.nodes.is_live(&one));
             let asked = some.iter().map(|(_, record)| async move {
                 for purge in records::decode(&record.value) {
                     purges.send(to, None, &MailPurge { pass_on, ..purge }).await?;

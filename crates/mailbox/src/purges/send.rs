@@ -15,13 +15,11 @@ use tokio::time::Instant;
 
 use super::{Purged, Purges, Subject, records};
 use crate::author;
-use crate::nodes::{CLUSTER_TIMEOUT, Reading, Remote, expect_done, unexpected_reply};
-use waystation_cluster::convert::principal;
+use crate::nodes::{CLUSTER_TIMEOUT, Reading, Remote, expect_done};
 use waystation_cluster::links::AskError;
-use waystation_cluster::proto::{BindingQuery, MailPurge, frame::Body, reply};
+use waystation_cluster::proto::{MailPurge, frame::Body};
 use waystation_domain::clock::Millis;
 use waystation_domain::ids::StoreId;
-use waystation_domain::principal::Principal;
 use waystation_platform::backoff::Backoff;
 use waystation_platform::time;
 use waystation_store::StoreError;
@@ -169,12 +167,7 @@ impl Purges {
     /// Makes one attempt to send a repeated purge, unless it is void. If `store` is given, only that store of a
     /// federated cluster gets the purge.
     pub async fn send(&self, to: &Remote, store: Option<&StoreId>, purge: &MailPurge) -> Result<Purged, AskError> {
-        let Some((mut sent, clock)) = self.for_receiver(to, store, purge).await? else { return Ok(Purged::NOTHING) };
-        // An older release gets the converted time in `your_until_ms`. This must not be done for a whole older cluster,
-        // which would treat the purge as new and delete later blobs too.
-        if clock.is_older_release && (matches!(to, Remote::Node(_)) || store.is_some()) {
-            sent.your_until_ms = Millis(purge.until_ms).shifted(clock.offset.low()).0.min(clock.time.0);
-        }
+        let Some(sent) = self.for_receiver(to, store, purge).await? else { return Ok(Purged::NOTHING) };
         self.ask(to, store, sent).await
     }
 
@@ -182,44 +175,23 @@ impl Purges {
     pub async fn records_for(&self, to: &Remote, value: &Bytes) -> Result<Vec<Bytes>, AskError> {
         let mut values = Vec::new();
         for purge in records::decode(value) {
-            values.extend(
-                self.for_receiver(to, None, &purge).await?.map(|(purge, _)| Bytes::from(purge.encode_to_vec())),
-            );
+            values.extend(self.for_receiver(to, None, &purge).await?.map(|purge| Bytes::from(purge.encode_to_vec())));
         }
         Ok(values)
     }
 
-    /// Converts a purge to a receiver's clock, and returns it with the reading of that clock. Returns `None` if the
-    /// purge is void and must not be sent.
+    /// Converts a purge to a receiver's clock. Returns `None` if the purge is void and must not be sent.
     async fn for_receiver(
         &self,
         to: &Remote,
         store: Option<&StoreId>,
         purge: &MailPurge,
-    ) -> Result<Option<(MailPurge, Reading)>, AskError> {
+    ) -> Result<Option<MailPurge>, AskError> {
         let is_void = author::is_void(&self.context, purge.author.as_ref()).await;
         if is_void.map_err(|error| AskError::Failed(error.to_string()))? || Subject::of(purge).is_none() {
             return Ok(None);
         }
-        let clock = self.nodes.clock(to, store).await?;
-        // An older release does not check the author, so this node does it with the keys that the receiver knows.
-        if let Some(author) = purge.author.as_ref().filter(|_| clock.is_older_release)
-            && author::is_void_by(author, |name| self.key_at(to, name)).await?
-        {
-            return Ok(None);
-        }
-        Ok(Some((converted(purge, clock), clock)))
-    }
-
-    /// Asks a node or a federated cluster for the key to which it binds a name.
-    async fn key_at(&self, remote: &Remote, name: Principal) -> Result<Option<Bytes>, AskError> {
-        if let Remote::Cluster(cluster) = remote {
-            return Ok(self.context.cluster.federation.owners_at(cluster, &[name]).await?.pop().flatten());
-        }
-        match self.nodes.ask(remote, Body::BindingQuery(BindingQuery { principal: Some(principal(&name)) })).await? {
-            reply::Body::Binding(found) => Ok(Some(found.key).filter(|key| !key.is_empty())),
-            _ => Err(unexpected_reply()),
-        }
+        Ok(Some(converted(purge, self.nodes.clock(to, store).await?)))
     }
 
     async fn ask(&self, to: &Remote, store: Option<&StoreId>, purge: MailPurge) -> Result<Purged, AskError> {
@@ -258,10 +230,7 @@ impl Confirmations {
 /// creep forward as the purge passes through several nodes.
 fn converted(purge: &MailPurge, clock: Reading) -> MailPurge {
     let until = Millis(purge.until_ms);
-    // In two cases the time may only move backwards. An older release forwards the time to other nodes without
-    // converting it. And a time in the future means that this node's clock was set back, so this node's clock may be
-    // the wrong one.
-    let may_advance = !clock.is_older_release && until <= time::now();
-    let shift = if may_advance { clock.offset.low() } else { clock.offset.low().min(0) };
+    // A time in the future means that this node's clock was set back and may be the wrong one, so it must not advance.
+    let shift = if until <= time::now() { clock.offset.low() } else { clock.offset.low().min(0) };
     MailPurge { until_ms: until.shifted(shift).0, ..purge.clone() }
 }

@@ -67,7 +67,6 @@ pub struct SenderInfo {
 
 /// All that was sent without a token from an address at which several senders were last seen.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct AddressInfo {
     /// The sums, under the digest of the address.
     pub total: SenderInfo,

@@ -65,7 +65,7 @@ impl FederationHandler for Handler {
     }
 
     fn cluster_removed(&self, cluster: &ClusterName) {
-        self.0.nodes.pending.remove(&Remote::Cluster(cluster.clone()));
+        self.0.nodes.pending.remove(cluster);
         self.0.nodes.page_sizes.remove(cluster);
     }
 }

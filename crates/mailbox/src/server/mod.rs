@@ -32,6 +32,7 @@ use waystation_cluster::proto::{
 use waystation_cluster::view::View;
 use waystation_domain::ids::{NodeRun, StoreId};
 use waystation_domain::mailbox::{MailboxKey, MessageKey};
+use waystation_domain::previous_release::CONVERTS_PURGES;
 use waystation_store::{MAX_MESSAGES, StoreError};
 
 /// Maximum number of requests from other nodes that use the disk at a time; more are refused as busy.
@@ -85,10 +86,9 @@ impl FrameHandler for Handler {
             }
             body => {
                 let (this, from) = (self.0.clone(), from.clone());
-                let requester = Remote::Node(from.clone());
                 self.0.spawn(
                     move |reply| links.reply(&from, ask, reply),
-                    |reply| async move { this.answer_node(&requester, body, reply).await },
+                    |reply| async move { this.answer_node(body, reply).await },
                 );
             }
         }
@@ -175,14 +175,14 @@ impl Server {
 
     /// Answers a request from another node. If this node's database has stalled, the reply says so at once, so that the
     /// other node's clients are not kept waiting.
-    async fn answer_node(&self, requester: &Remote, question: Body, reply: impl FnOnce(reply::Body)) {
+    async fn answer_node(&self, question: Body, reply: impl FnOnce(reply::Body)) {
         let cluster = &self.context.cluster;
         let is_ping = matches!(&question, Body::MailHolds(holds) if holds.mailboxes.is_empty());
         let reads = matches!(question, Body::MailHolds(_) | Body::MailKnown(_) | Body::MailHints(_)) && !is_ping;
         let writes = matches!(question, Body::MailMark(_) | Body::MailAck(_));
         let answer = std::pin::pin!(async {
             let answer = match question {
-                Body::MailKnown(known) => self.answer_known(requester, &known).await,
+                Body::MailKnown(known) => self.answer_known(&known).await,
                 question => self.answer(question).await,
             };
             answer.unwrap_or_else(failed)
@@ -219,9 +219,9 @@ impl Server {
     fn blob_waits(&self, at: Option<&Location>, waiting: &MailWaiting) -> Option<MailboxKey> {
         let mailbox = convert::mailbox_from(&waiting.mailbox)?;
         let position = waiting.place.as_ref().and_then(convert::position_from);
-        let attached = waiting.attached.as_deref().zip(waiting.place.as_ref());
-        match attached.and_then(|(blob, place)| convert::attached_from(blob.clone(), place)) {
-            Some(attached) => self.delivery.wake_all_with(mailbox, at, &attached),
+        let inline = waiting.attached.as_deref().zip(waiting.place.as_ref());
+        match inline.and_then(|(blob, place)| convert::inline_from(blob.clone(), place)) {
+            Some(inline) => self.delivery.wake_all_with(mailbox, at, &inline),
             None => self.delivery.wake_all(mailbox, at, position, waiting.late),
         }
         Some(mailbox)
@@ -247,7 +247,7 @@ impl Server {
 
     async fn answer_purge(&self, purge: MailPurge) -> Result<reply::Body, StoreError> {
         if Subject::of(&purge).is_none() {
-            return Ok(reply::Body::Done(Done { count: self.purges.time_for(&purge).await?.0, yes: true }));
+            return Ok(reply::Body::Done(Done { count: self.purges.time_for(&purge).await?.0, yes: CONVERTS_PURGES }));
         }
         let purged = self.purges.apply(&purge).await?;
         if purge.pass_on {
@@ -273,11 +273,7 @@ impl Server {
         Ok(done(0))
     }
 
-    async fn answer_known(&self, requester: &Remote, known: &MailKnown) -> Result<reply::Body, StoreError> {
-        // An older release takes the answer as the sign that it has all purges of this node.
-        if !self.nodes.is_readable(requester) {
-            return Ok(reply::Body::Failed("the requester has not confirmed all purges yet".to_owned()));
-        }
+    async fn answer_known(&self, known: &MailKnown) -> Result<reply::Body, StoreError> {
         let Some((mailbox, messages)) = decode_known(known) else { return Ok(malformed()) };
         let acks = self.acks.clone();
         let known = match self.context.cluster.is_store_shared() && messages.len() <= MAX_GATHERED_MESSAGES {

@@ -58,26 +58,15 @@ impl Server {
     }
 
     async fn resync(&self, to: &Remote) -> Result<(), LinkRefused> {
-        let is_readable = self.nodes.pending.readable(to);
-        let is_older = |cluster| self.context.federation().and_then(|all| all.takes_copies(cluster)) != Some(true);
+        let Remote::Cluster(cluster) = to else { return self.nodes.send_subscriptions(to).await };
+        // Mail need not wait for a cluster's purges and owners, because each delivery checks the purges of its mailbox
+        // and asks for the cluster's consent.
+        let is_readable = self.nodes.pending.readable(cluster);
         if !is_readable.load(Ordering::Relaxed) {
-            match to {
-                // Mail need not wait for a cluster's purges and owners, because each delivery checks the purges of its
-                // mailbox and asks for the cluster's consent. Only an older release is not asked for that.
-                Remote::Cluster(cluster) => {
-                    self.access.forget_consents_of(cluster);
-                    if is_older(cluster) {
-                        self.access.check_owners_at(cluster).await?;
-                    }
-                }
-                _ => self.purges.repeat_at_older(to).await?,
-            }
+            self.access.forget_consents_of(cluster);
             is_readable.store(true, Ordering::Relaxed);
         }
         self.nodes.send_subscriptions(to).await?;
-        match to {
-            Remote::Cluster(cluster) if !is_older(cluster) => self.access.check_owners_at(cluster).await,
-            _ => Ok(()),
-        }
+        self.access.check_owners_at(cluster).await
     }
 }

@@ -8,8 +8,8 @@ use std::collections::HashSet;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use super::attached::{Attached, AttachedBlobs};
 use super::backlog::Backlog;
+use super::inline::{Inline, InlineBlobs};
 use super::mark_delay::{ExpectedAck, MarkDelay};
 use super::pending_acks::PendingAcks;
 use super::recently_sent::{DedupResult, RecentlySent};
@@ -42,7 +42,7 @@ pub struct DeliveryState {
     /// Blobs that arrived and may sort before the cursor: messages to the device with a lower version than one already
     /// delivered, and blobs that were moved from another store.
     out_of_order: Vec<(MailboxKind, Holder, BlobPosition)>,
-    attached: AttachedBlobs,
+    inline: InlineBlobs,
     mark_delay: MarkDelay,
     sent: RecentlySent,
     /// Messages stored in federated clusters that the client fetches there itself.
@@ -111,29 +111,28 @@ impl DeliveryState {
     }
 
     /// Like [`DeliveryState::add_holder`], for a store that has sent its new blob along.
-    pub fn add_attached(&mut self, location: Option<&Location>, attached: &Attached) {
+    pub fn add_inline(&mut self, location: Option<&Location>, inline: &Inline) {
         let holder = self.heard_from(location);
-        self.set_orders_receipts(holder, true);
-        if !self.attached.push(holder, attached) {
+        if !self.inline.push(holder, inline) {
             self.interrupted(MailboxKind::Blobs, holder);
         }
     }
 
-    pub fn attached_bytes(&self) -> usize {
-        self.attached.bytes()
+    pub fn inline_bytes(&self) -> usize {
+        self.inline.bytes()
     }
 
-    /// Takes the attached blobs that have not already been delivered from a page. The flag is true if they can be
+    /// Takes the inline blobs that have not already been delivered from a page. The flag is true if they can be
     /// delivered at once: no blob lies between them and the cursors, and no holder must first be read or sent
     /// acknowledgments.
-    pub fn take_attached(&mut self) -> (Vec<(Holder, StoredBlob)>, bool) {
+    pub fn take_inline(&mut self) -> (Vec<(Holder, StoredBlob)>, bool) {
         let kind = MailboxKind::Blobs;
-        let (batch, is_gapless) = std::mem::take(&mut self.attached).after(|holder| self.cursor(kind, holder));
+        let (batch, is_gapless) = std::mem::take(&mut self.inline).after(|holder| self.cursor(kind, holder));
         let is_due = |other: &RemoteHolder| other.cursors[kind as usize].has_more || other.pending.has_acks();
         (batch, is_gapless && !self.here[kind as usize].has_more && !self.others.iter().any(is_due))
     }
 
-    /// Records that a single attached blob is about to be sent. If its delivery mark should wait for the client's
+    /// Records that a single inline blob is about to be sent. If its delivery mark should wait for the client's
     /// acknowledgment, returns the handle to wait on.
     pub fn expect_ack(&mut self, message: MessageKey) -> Option<ExpectedAck> {
         self.mark_delay.begin(message, Instant::now()).filter(|_| !self.woken)

@@ -47,12 +47,9 @@ pub struct Pulled {
     pub page: Page,
     /// The stores to which the holder has moved blobs that the page may lack.
     pub moved_to: Vec<MailMove>,
-    /// An upper bound on how far the holder's clock is ahead of this node's, in milliseconds. `None` if the holder has
-    /// not reported its time.
+    /// An upper bound on how far the holder's clock is ahead of this node's, in milliseconds. `None` for this node's own
+    /// store.
     pub clock_lead: Option<i64>,
-    /// Whether the holder keeps receipts in order by itself, so that an acknowledgment need not wait for the reply to a
-    /// delivery mark.
-    pub orders_receipts: bool,
 }
 
 /// Location of another store than that of this node. Unlike a [`Remote`](waystation_cluster::remote::Remote), it is of no

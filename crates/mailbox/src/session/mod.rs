@@ -2,7 +2,6 @@
 
 mod access_state;
 mod ack_queue;
-mod attached;
 mod background;
 mod backlog;
 mod chains;
@@ -10,6 +9,7 @@ mod channel;
 mod cursors;
 mod elsewhere;
 mod holder;
+mod inline;
 mod mark_delay;
 mod origin;
 mod pending_acks;
@@ -38,12 +38,12 @@ use waystation_wire::vauchi::handshake::Handshake;
 
 use access_state::AccessState;
 pub use ack_queue::{AckQueue, QueuedAck};
-pub use attached::{Attached, MAX_ATTACHED};
 pub use chains::Chained;
 pub use channel::{Channel, acknowledgment, frame, frame_as, handshake_ack, random_id};
 pub use cursors::{DeliveryState, QueuedMarks};
 use elsewhere::Elsewhere;
 pub use holder::{Holder, Holders, Location, Pulled};
+pub use inline::{Inline, MAX_INLINE};
 pub use mark_delay::ExpectedAck;
 pub use origin::Origin;
 pub use pending_acks::{PendingAck, PendingAcks};

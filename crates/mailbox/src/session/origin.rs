@@ -8,7 +8,6 @@ use waystation_security::subject::Subject;
 
 /// The verified facts about a client.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Origin {
     /// The client's IP address.
     pub address: AddressKey,

@@ -20,7 +20,7 @@ use futures::future::{MaybeDone, maybe_done};
 use futures::{FutureExt, Stream};
 use tokio::sync::Notify;
 
-use super::Attached;
+use super::Inline;
 use super::background::Background;
 use super::chains::Chains;
 use waystation_domain::mailbox::{BlobPosition, MailboxKey, SenderKey};
@@ -39,7 +39,7 @@ pub type Stored = Option<Announcement>;
 pub struct Announcement {
     pub mailbox: MailboxKey,
     pub position: BlobPosition,
-    pub attached: Option<Attached>,
+    pub inline: Option<Inline>,
     /// The lifetime that the sender has asked for.
     pub lifetime: Option<Duration>,
     /// The sender, if the blob may cause a push.
@@ -297,7 +297,7 @@ mod tests {
         let [own, other] = ["own", "other"].map(MailboxKey::blobs);
         for mailbox in [own, other] {
             let position = BlobPosition { rank: 0, id: "00000000-0000-7000-8000-000000000001".parse().unwrap() };
-            let stored = Some(Announcement { mailbox, position, attached: None, lifetime: None, waker: None });
+            let stored = Some(Announcement { mailbox, position, inline: None, lifetime: None, waker: None });
             pipeline.push(false, 1, async { Outcome { stored, ..Outcome::default() } });
         }
         assert!(futures::poll!(pipeline.next()).is_pending());

@@ -26,7 +26,7 @@ metrics! {
     link_queued_bytes: Gauge = "link_queued_bytes", "Bytes in the send queues of links";
     presence_entries: Gauge = "presence_entries", "Presence entries that this node keeps as an owner";
     index_entries: Gauge = "cluster_index_entries", "Index entries of this node, and of other nodes at this one";
-    /// Zero a moment after members have changed, unless a link is down or a node runs an older release.
+    /// Zero a moment after members have changed, unless a link is down.
     unsettled_nodes: Gauge = "cluster_unsettled_nodes", "Other nodes that are asked about keys without the index";
     /// `local`, `cached`, `owner`, `asked_all`, `absent` or `unreachable`.
     lookups: Family<Reason, Counter> = "presence_lookups", "Presence look-ups, by how they were answered";

@@ -66,13 +66,13 @@ metrics! {
     undeliverable: Counter = "mailbox_undeliverable",
         "Blobs not delivered because they are too large for a send queue or a Noise message";
     pulled: Counter = "mailbox_pulled", "Blobs fetched from other nodes for sessions of this node";
-    attached: Counter = "mailbox_attached",
+    inline: Counter = "mailbox_attached",
         "Blobs that reached sessions of this node with their announcement, so that no store was read";
     failed_pulls: Counter = "mailbox_left_out", "Reads of a mailbox at another node that failed or timed out";
     copies_deleted: Counter = "mailbox_copies_deleted",
         "Copies deleted instead of delivered, because their message has a tombstone";
     subscriptions: Gauge = "mailbox_interests",
-        "Subscriptions of federated clusters, and of nodes without the cluster's index";
+        "Mailboxes to which federated clusters have subscribed";
     lookups: Gauge = "mailbox_lookups", "Queued look-ups for other nodes: lists of mailboxes, and purges";
     pushes: Family<Reason, Counter> = "web_pushes", "Attempts to wake a device by Web Push, by outcome";
     pushes_waiting: Gauge = "web_push_waiting", "Mailboxes that wait for a push, or have had one a moment ago";

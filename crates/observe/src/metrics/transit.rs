@@ -4,7 +4,6 @@ use super::{Counter, Gauge, Registry};
 
 metrics! {
     /// The memory budget. Clones share their values.
-    #[non_exhaustive]
     pub struct TransitMetrics {}
 
     limit_bytes: Gauge = "transit_limit_bytes", "Size of the memory budget for bytes in transit";

@@ -31,7 +31,6 @@ const LOCKS: usize = 32;
 
 refusals! {
     /// Why a peer id gets no pass.
-    #[non_exhaustive]
     pub enum PassRefusal {
         Taken = "peer_taken";
         SubjectFull = "subject_peers", "RELAY_SUBJECT_MAX_CONNECTIONS";

@@ -3,7 +3,7 @@
 //!
 //! rust-libp2p's clients parse a cookie as eight bytes and a text. So it consists of a digest of the namespace, and of
 //! two stamps in hexadecimal digits. After a full page with registrations of the last seconds, a plus sign replaces the
-//! first digit of the second stamp, which is zero until the year 2527. Earlier releases parse that, and ignore the sign.
+//! first digit of the second stamp, which is zero until the year 2527.
 
 use waystation_domain::clock::Epoch;
 use waystation_domain::placement::KeyHash;
@@ -108,15 +108,5 @@ mod tests {
         for unknown in [&[][..], &sent[..8], &sent[..sent.len() - 1], &longer, &[b'g'; BYTES]] {
             assert_eq!(Cookie::decode(unknown, Some("x")), Err(CookieError::Unknown));
         }
-    }
-
-    /// Earlier releases expect 42 bytes with two stamps, and continue after the second.
-    #[test]
-    fn earlier_releases_read_the_cookie_of_a_full_page() {
-        let reached = 1_800_000_000_000 << 16;
-        let sent = Cookie { low: Epoch(1), high: Epoch(2), reached: Epoch(reached) }.encode(None, 0);
-        let stamps = std::str::from_utf8(&sent[10..]).unwrap();
-        let read = [&stamps[..16], &stamps[16..]].map(|digits| u64::from_str_radix(digits, 16));
-        assert_eq!((sent.len(), read), (42, [Ok(1), Ok(reached)]));
     }
 }

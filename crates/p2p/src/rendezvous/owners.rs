@@ -2,7 +2,7 @@
 //!
 //! A registration is at the node that accepted it, at the two owners of its namespace, and at the first owner of its
 //! peer, which counts the peer's namespaces. A tombstone goes to every node, because former owners keep their copies.
-//! Every node has everything while one of them lists all namespaces, or is of an older release.
+//! Every node has everything while one of them lists all namespaces.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -15,7 +15,6 @@ use crate::replicated::table::Entry;
 use crate::replicated::{Owners, Replicated};
 use crate::streams::RecordFormat;
 use waystation_cluster::FrameHandler;
-use waystation_cluster::capabilities::Capability;
 use waystation_cluster::index::Topic;
 use waystation_cluster::proto::{RendezvousDiscover, RendezvousFound, RendezvousVerdict, frame::Body, reply};
 use waystation_cluster::view::{Member, View};
@@ -58,9 +57,7 @@ fn serves(member: &Member) -> bool {
 
 /// The nodes that own namespaces and peers. A draining node owns none.
 pub(super) fn in_view(view: &View) -> Owners {
-    let needs_all = |member: &Member| {
-        !member.info.has(Capability::Index) || member.info.extras.get(INFO_KEY).is_some_and(|needs| needs != OWN)
-    };
+    let needs_all = |member: &Member| member.info.extras.get(INFO_KEY).is_some_and(|needs| needs != OWN);
     if view.members.values().any(needs_all) {
         return Owners::default();
     }
@@ -253,11 +250,6 @@ mod tests {
         assert_eq!(in_view(&view(|_| {})).0.len(), 10);
         assert_eq!(in_view(&view(|member| member.info.draining = true)).0.len(), 9);
         assert_eq!(in_view(&view(|member| member.info.extras.clear())).0.len(), 9);
-    }
-
-    #[test]
-    fn beside_a_node_of_an_older_release_every_node_has_everything() {
-        assert!(!in_view(&view(|member| member.info.capabilities.remove(Capability::Index))).is_divided());
     }
 
     #[test]

@@ -9,7 +9,6 @@ use waystation_security::limiter::DigestKey;
 
 refusals! {
     /// Why a peer may not use a service.
-    #[non_exhaustive]
     pub enum NotAdmitted {
         Missing = "token_missing", "RELAY_AUTH_SERVICES";
         Service = "token_service";
@@ -20,7 +19,6 @@ refusals! {
 
 /// The admission of a peer, as its last look-up has found it.
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub struct Admitted {
     /// The digest of the user who has posted the peer's id.
     pub subject: DigestKey,

@@ -30,7 +30,6 @@ const OVERDRAWN: usize = 12;
 
 /// The direction of a transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Direction {
     /// From a client to the node.
     Incoming,

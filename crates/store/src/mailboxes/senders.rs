@@ -12,7 +12,6 @@ use waystation_domain::mailbox::{MailboxKey, MessageKey, SenderKey, Usage};
 
 /// One page of the usage counts, which are kept for each sender in each mailbox.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct SenderPage {
     /// The counts in this page. It may be empty even if more pages follow.
     pub counts: Vec<(MailboxKey, SenderKey, Usage)>,
@@ -22,7 +21,6 @@ pub struct SenderPage {
 
 /// One page of the blobs that one sender has in one mailbox.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct SentPage {
     /// The message key of each blob, and the bytes that it counts for in quotas. The list may be empty even if more
     /// pages follow.

@@ -100,8 +100,6 @@ impl Federation {
         let claim = proto::PairingClaim { claim: claim.submitted.get().to_owned().into(), age_ms };
         let taken = match self.ask_about_claim(cluster, Body::PairingClaim(claim)).await {
             Ok(reply::Body::PairingTaken(taken)) => taken,
-            // An older version, which does not know this message, replies that it failed.
-            Err(AskError::Failed(_)) => return ForwardResult::Refused(ForwardError::Unsupported),
             Ok(_) | Err(_) => return ForwardResult::Refused(ForwardError::Unreachable),
         };
         match taken.outcome() {

@@ -38,7 +38,7 @@ use super::frames;
 use claims::CallerClaims;
 use quota::Callers;
 
-/// Most concurrent queries to one federated cluster: half of what older releases allow a node.
+/// Most concurrent queries to one federated cluster.
 const MAX_QUERIES: usize = 128;
 
 /// The links to other clusters, and what is known of these.

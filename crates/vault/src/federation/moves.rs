@@ -6,7 +6,6 @@ use std::sync::Arc;
 use crate::service::Parts;
 use crate::state::VaultState;
 use crate::vaults::Vaults;
-use waystation_cluster::capabilities::Capability;
 use waystation_cluster::convert;
 use waystation_cluster::federation_api::{Caller, ClusterName};
 use waystation_cluster::index::Topic;
@@ -38,8 +37,7 @@ impl Federation {
     }
 
     fn report_rank_to(&self, cluster: &ClusterName, state: &VaultState) {
-        let client = self.cluster.federation.client.get();
-        let Some(client) = client.filter(|client| client.takes_copies(cluster) == Some(true)) else { return };
+        let Some(client) = self.cluster.federation.client.get() else { return };
         let (liveness, epoch) = state.rank().unwrap_or((Liveness::Waiting, Epoch::default()));
         let report = VaultRank {
             vault_id: state.vault().to_string(),
@@ -90,14 +88,9 @@ impl Vaults {
             return false;
         }
         self.handle_rank(report);
-        let nodes = cluster.index.nodes_with(Topic::Vault, principal.hash()).await;
-        for node in cluster
-            .nodes()
-            .others()
-            .filter(|node| node.info.has(Capability::FollowsVaults) && nodes.contains(&node.run))
-        {
+        for node in cluster.index.nodes_with(Topic::Vault, principal.hash()).await {
             // The link counts the frames that it refuses, so the error needs no handling.
-            let _ = cluster.links.send(&node.run, Body::VaultRank(report.clone()));
+            let _ = cluster.links.send(&node, Body::VaultRank(report.clone()));
         }
         true
     }

@@ -1,6 +1,6 @@
 //! Pairing claims for vaults in other clusters. The vault's cluster keeps the claim, sends it to the vault, and is
 //! asked for the decision whenever the agent polls. A copy is stored in this cluster, so that the agent can poll at any
-//! node; a node of an older version takes it for a pending claim.
+//! node.
 
 use std::time::Duration;
 
@@ -35,9 +35,6 @@ pub enum ForwardError {
     /// The cluster does not reply, or its store failed.
     #[error("The relay of the vault's region cannot be reached; try again")]
     Unreachable,
-    /// The cluster runs an older version, which does not accept claims.
-    #[error("The vault is in another region, whose relay takes no pairing claims from this one; pair with that relay")]
-    Unsupported,
 }
 
 impl From<ForwardError> for PairingResponse {
@@ -45,7 +42,7 @@ impl From<ForwardError> for PairingResponse {
         let status = match error {
             ForwardError::Full => 429,
             ForwardError::Invalid => 400,
-            ForwardError::Unreachable | ForwardError::Unsupported => 503,
+            ForwardError::Unreachable => 503,
         };
         Self::refused(status, &error.to_string())
     }
@@ -197,12 +194,9 @@ mod tests {
     #[tokio::test]
     async fn an_agent_is_told_at_once_why_the_cluster_of_its_vault_does_not_take_the_claim() {
         let fixture = Fixture::new();
-        for (error, expected) in [
-            (ForwardError::Full, 429),
-            (ForwardError::Invalid, 400),
-            (ForwardError::Unreachable, 503),
-            (ForwardError::Unsupported, 503),
-        ] {
+        for (error, expected) in
+            [(ForwardError::Full, 429), (ForwardError::Invalid, 400), (ForwardError::Unreachable, 503)]
+        {
             *fixture.vaults.forward_result.lock() = Some(ForwardResult::Refused(error));
             let (status, answer) = parts(&fixture.pairing.submit_claim(&claim("inv_1", AWAY), NOW).await);
             assert_eq!((status, answer), (expected, json!({"success": false, "error": error.to_string()})));

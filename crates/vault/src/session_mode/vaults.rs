@@ -232,7 +232,7 @@ impl VaultEndpoints {
         let Some(entry) = self.sockets.get(&endpoint.socket) else { return };
         if let Err(wait) = self.limits.take(&entry.vault, context.rate) {
             context.metrics.limit_vault_rate(&Limit::VaultRate, None);
-            // The error travels like a message of the vault, so the agent's node may run any release.
+            // The error travels like a message of the vault.
             let frame = rate_limited(id, &RequestRefusal::VaultLimit(entry.vault.clone(), wait), context.metrics);
             let seq = endpoint.sequence.send();
             return context.send(from, SessionMessage::Data { session: id, to: Side::Agent, seq, frame });

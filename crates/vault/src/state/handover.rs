@@ -33,16 +33,16 @@ pub enum HandoverReply {
 
 impl VaultState {
     /// The vault has registered at `node`, with this liveness and epoch. Sends it all records, unless a session of
-    /// higher rank is known. If the node gives no liveness, only the epochs are compared.
+    /// higher rank is known.
     pub fn handle_registered_at(
         &mut self,
         node: &Remote,
-        liveness: Option<Liveness>,
+        liveness: Liveness,
         epoch: Epoch,
         context: &mut Context<'_>,
     ) -> HandoverReply {
         self.last_used = context.monotonic;
-        let outranks = |known: &Rank| *known > (liveness.unwrap_or(known.0), epoch);
+        let outranks = |known: &Rank| *known > (liveness, epoch);
         if let Some(here) = self.rank().filter(outranks) {
             return HandoverReply::Outranked(here);
         }
@@ -60,7 +60,7 @@ impl VaultState {
             context.effects.push(Effect::ReleasePresence(self.epoch));
         }
         self.lost_until = None;
-        self.route = Route::At(node.clone(), (liveness.unwrap_or(Liveness::Live), epoch));
+        self.route = Route::At(node.clone(), (liveness, epoch));
         HandoverReply::Sent(sent as u64)
     }
 
@@ -107,7 +107,7 @@ impl VaultState {
     /// `node` has a session of that rank. Hands over the vault's records, unless a session here ranks at least as high.
     pub fn handle_higher_rank(&mut self, node: &Remote, rank: Rank, context: &mut Context<'_>) {
         if self.rank().is_none_or(|here| here < rank) {
-            self.handle_registered_at(node, Some(rank.0), rank.1, context);
+            self.handle_registered_at(node, rank.0, rank.1, context);
         }
     }
 

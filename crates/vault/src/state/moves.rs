@@ -1,9 +1,8 @@
 //! Follows vaults that move between clusters. As within a cluster, requests go to the session of the highest rank.
 //!
 //! If a session in another cluster outranks the sessions here, these are *suspended*: they stay open, but their node
-//! acts as if it did not have the vault. Other nodes and clusters, even those of older releases, then find the newer
-//! session by their usual look-ups. The suspension ends when no other cluster has a session that is as live as the
-//! suspended ones.
+//! acts as if it did not have the vault. Other nodes and clusters then find the newer session by their usual look-ups.
+//! The suspension ends when no other cluster has a session that is as live as the suspended ones.
 
 use std::time::Duration;
 

@@ -6,8 +6,7 @@
 //! nonce.
 //!
 //! A client can ask for a challenge instead, whose response is valid on one connection only. It asks with a proof whose
-//! nonce is marked, which older nodes simply accept. The mark is signed, so a server that poses as an older node obtains
-//! nothing that this one would accept.
+//! nonce is marked. The mark is signed, so a server that sends no challenge obtains nothing that a node would accept.
 
 use super::handshake::Handshake;
 use waystation_crypto::ed25519::{PUBLIC_KEY_BYTES, PublicKey, SIGNATURE_BYTES, SigningKey};

@@ -55,7 +55,6 @@ pub enum Reply {
 
 /// The features and limits of one connection. A limit is `None` if the operator has lifted it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
-#[non_exhaustive]
 pub struct Terms {
     #[serde(skip)]
     features: Vec<String>,

@@ -43,7 +43,6 @@ impl Status {
 /// A blob's place in a chain: blobs for one mailbox, of which each is stored only if the one before it was.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum Chain {
     /// It depends on no earlier blob.
     Start,

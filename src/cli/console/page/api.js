@@ -52,8 +52,7 @@
  * @property {string | null} away
  * @property {number} read_ms
  * @property {string} cluster_id
- * @property {boolean} is_older
- * @property {{problems: Problem[], losses: Problem[], left_out: number, unreported_nodes: string[]} | null} problems
+ * @property {{problems: Problem[], left_out: number}} problems
  * @property {ClusterNode[]} nodes
  * @property {Database[]} databases
  * @property {Federated[]} federated

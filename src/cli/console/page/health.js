@@ -62,16 +62,12 @@ const UNEXPLAINED = {
 };
 
 /**
- * Returns the problems of all nodes and their losses of data, the red ones first.
+ * Returns the problems of all nodes, the red ones first.
  * @param {Cluster} cluster
  * @returns {Trouble[]}
  */
 export function troublesOf({ problems: list, nodes }) {
-  const { problems = [], losses = [] } = list ?? {};
-  /** @param {Problem} loss */
-  const isListed = (loss) => problems.some((one) => one.kind === loss.kind && one.subject === loss.subject);
-  // Release 0.2.1 leaves older losses out of the problems.
-  const reported = [...problems, ...losses.filter((loss) => !isListed(loss))].map(trouble);
+  const reported = list.problems.map(trouble);
   const unexplained = nodes.flatMap(({ id, state }) => {
     const entry = UNEXPLAINED[state];
     if (!entry || troublesAt(id, reported).some(({ tone }) => tone === "bad")) return [];

@@ -61,15 +61,12 @@ byId("plots").append(...figures.map(({ figure }) => figure));
  * @param {Cluster} cluster
  * @param {Point[]} all
  */
-export function showPlots({ nodes, is_older, read_ms }, all) {
+export function showPlots({ nodes, read_ms }, all) {
   [points, endMs] = [all, read_ms];
-  // Nodes of earlier releases do not tell their services. If there are only such nodes, any service may be on.
+  // If no node has told its services, any service may be on.
   const offers = nodes.flatMap(({ vitals }) => (vitals ? [vitals.services] : []));
   const off = Object.entries(SERVICES).filter(([name]) => offers.length > 0 && !offers.flat().includes(name));
-  isOff = (line) => {
-    if (is_older) return !["circuits", "reservations", "allocations"].includes(line.name);
-    return off.some(([, names]) => names.test(line.name)) && !points.some((point) => point.lines[line.name]);
-  };
+  isOff = (line) => off.some(([, names]) => names.test(line.name)) && !points.some((point) => point.lines[line.name]);
   spanMs = Math.min(SPAN_MS, Math.max(MIN_SPAN_MS, endMs - (points.at(0)?.at_ms ?? endMs)));
   pick(pickedMs);
 }

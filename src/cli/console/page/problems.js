@@ -26,20 +26,16 @@ export function rowsOf(troubles) {
  * @param {Cluster} cluster
  * @param {Trouble[]} troubles
  */
-export function showProblems({ problems: list, is_older }, troubles) {
+export function showProblems({ problems: list, read_ms }, troubles) {
   const rows = rowsOf(troubles);
-  const isKnown = list !== null && list.left_out === 0 && list.unreported_nodes.length === 0;
+  const isKnown = read_ms > 0 && list.left_out === 0;
   const panel = byId("trouble");
   panel.dataset.tone = troubles.at(0)?.tone ?? (isKnown ? "good" : "none");
   panel.dataset.rows = rows.length <= FEW_ROWS ? "few" : rows.length <= 8 ? "some" : "many";
   const none = isKnown ? "No problems" : "No known problems";
   show(byId("problems-title"), rows.length > 0 ? format.counted(rows.length, "problem") : none);
   const notes = [
-    !list && "The console's node runs a release that lists no problems.",
-    is_older && "The console's node runs an earlier release. It tells no rates, and no metrics of other nodes.",
-    list?.left_out && `${format.counted(list.left_out, "more problem")} can be seen at their own nodes only.`,
-    list?.unreported_nodes.length &&
-      `Not known of nodes with an earlier release: ${format.some(list.unreported_nodes)}.`,
+    list.left_out && `${format.counted(list.left_out, "more problem")} can be seen at their own nodes only.`,
     rows.length > FEW_ROWS && "Select a problem for what to do.",
   ];
   show(byId("problems-note"), notes.filter((note) => typeof note === "string").join(" "));

@@ -64,13 +64,11 @@ impl Statement {
         Self { store: UNKNOWN_STORE, origin: Origin::Found, previous_run: 0, is_evacuated: false };
 }
 
-/// The statement of a live run, or the reason why there is none.
+/// The statement of a live run, if it has arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StoreReport {
     /// The statement has not arrived yet.
     NotYet,
-    /// The node runs a release that makes no statements.
-    EarlierRelease,
     Stated(Statement),
 }
 
@@ -178,7 +176,6 @@ impl Ledger {
             let (store, state) = match run.report {
                 _ if run.shares_store => continue,
                 StoreReport::NotYet => continue,
-                StoreReport::EarlierRelease => (UNKNOWN_STORE, State::Open),
                 StoreReport::Stated(statement) => {
                     (statement.store, if statement.is_evacuated { State::Empty } else { State::Open })
                 }
@@ -356,8 +353,7 @@ fn has_expired(entry: &Entry, blob_lifetime: Duration, now: Millis) -> bool {
 fn verdict(key: &Key, entry: &Entry, successor: &LiveRun) -> Option<State> {
     let statement = match successor.report {
         StoreReport::Stated(statement) => statement,
-        StoreReport::EarlierRelease if entry.is_pending() && key.at < successor.run => return Some(State::Resolved),
-        StoreReport::EarlierRelease | StoreReport::NotYet => return Some(entry.state),
+        StoreReport::NotYet => return Some(entry.state),
     };
     if statement.origin == Origin::Restored && key.at < statement.store {
         return Some(State::Resolved);

@@ -26,10 +26,6 @@ fn after(previous_run: u64, run: u64) -> LiveRun {
     stating(run, FIRST, Origin::Created, previous_run)
 }
 
-fn earlier_release(run: u64) -> LiveRun {
-    LiveRun { run, shares_store: false, report: StoreReport::EarlierRelease }
-}
-
 fn with_database(run: LiveRun) -> LiveRun {
     LiveRun { shares_store: true, ..run }
 }
@@ -162,17 +158,13 @@ fn a_node_moves_into_a_database_throws_its_directory_away_and_moves_out() {
 }
 
 #[test]
-fn upgrades_and_rollbacks_are_no_losses_unless_the_store_is_new() {
-    let found = |run, previous_run| stating(run, 20, Origin::Found, previous_run);
-    let runs = [earlier_release(FIRST), found(20, 0), earlier_release(30), found(40, 20)];
-    assert!(!Observer::of(&runs).has_loss());
-    assert!(!Observer::of(&[empty(FIRST), earlier_release(20), after(FIRST, 30)]).has_loss());
-    assert!(Observer::of(&[earlier_release(FIRST), empty(20)]).has_loss());
-
-    let mut observer = Observer::of(&[empty(FIRST), earlier_release(20)]);
-    observer.misses(20, true, false);
-    observer.sees(empty(30));
-    assert!(!observer.has_loss(), "the earlier release has evacuated the store");
+fn after_a_run_whose_store_is_unknown_only_a_new_store_is_a_loss() {
+    for (next, is_loss) in [(stating(20, 20, Origin::Found, 0), false), (empty(20), true)] {
+        let mut observer = Observer::of(&[]);
+        observer.misses(FIRST, false, true);
+        observer.sees(next);
+        assert_eq!(observer.has_loss(), is_loss);
+    }
 }
 
 #[test]
@@ -256,7 +248,7 @@ fn lines_and_words_of_later_releases_are_skipped() {
     let mut ledger = Ledger::new(DAY);
     ledger.merge_text("heading\nc later 1 1 loss 1\nc run 1 1 later 1\n\nc run 2 1 loss 1 later\n", NOW);
     assert_eq!(ledger.to_file("heading"), "heading\nc run 2 1 loss 1\n");
-    assert_eq!([None, Some("")].map(StoreReport::read), [StoreReport::EarlierRelease, StoreReport::NotYet]);
+    assert_eq!(StoreReport::read(""), StoreReport::NotYet);
 }
 
 #[test]

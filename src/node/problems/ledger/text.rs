@@ -24,9 +24,8 @@ const STATES: [(State, &str); 7] = [
 ];
 
 impl StoreReport {
-    /// Reads the statement from a node's gossip. `gossip` is `None` if the node's release has no ledger.
-    pub fn read(gossip: Option<&str>) -> Self {
-        let Some(gossip) = gossip else { return Self::EarlierRelease };
+    /// Reads the statement from a node's gossip.
+    pub fn read(gossip: &str) -> Self {
         gossip.lines().next().and_then(|line| serde_json::from_str(line).ok()).map_or(Self::NotYet, Self::Stated)
     }
 }

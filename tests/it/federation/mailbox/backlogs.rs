@@ -80,17 +80,6 @@ async fn stored_does_not_wait_for_distant_acknowledgments_and_these_share_reques
 }
 
 #[tokio::test]
-#[ignore = "needs a quiet machine"]
-async fn a_region_of_an_older_release_gets_each_acknowledgment_by_itself() {
-    let requests = acknowledge_behind(|body| {
-        let Body::MailAck(ack) = body else { return false };
-        ack.further.clear();
-        true
-    });
-    assert_eq!(requests.await, 500);
-}
-
-#[tokio::test]
 async fn a_purge_covers_the_blobs_that_were_read_ahead() {
     let regions = Regions::start().await;
     fill(&regions.far[0], 0..48, CHUNK).await;

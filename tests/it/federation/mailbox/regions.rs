@@ -43,7 +43,7 @@ impl Regions {
         let this = Self { far: regions.remove(1), near: regions.remove(0).remove(0), pulls: Arc::default() };
         all_settle(&this.far).await;
         let pulls = this.pulls.clone();
-        intercept::pages(&this.far[0], false, move |_| {
+        intercept::pages(&this.far[0], move |_| {
             pulls.fetch_add(1, Ordering::Relaxed);
             async {}.boxed()
         });

@@ -1,4 +1,4 @@
-//! Blobs that reach another region without a pull, because they are attached to their announcement or to the reply to a
+//! Blobs that reach another region without a pull, because they come inline with their announcement or with the reply to a
 //! new session.
 
 use std::time::{Duration, Instant};
@@ -18,8 +18,8 @@ use crate::support::mailbox::proven_id;
 use crate::support::metrics::counter_is;
 use crate::support::{TestMailbox, TestNode, id, until};
 
-/// An attached blob is used for a second of the wall clock, which the relay counts in whole milliseconds.
-const ATTACHED_LIFE: Duration = Duration::from_millis(990);
+/// An inline blob is used for a second of the wall clock, which the relay counts in whole milliseconds.
+const INLINE_LIFE: Duration = Duration::from_millis(990);
 
 async fn caught_up() -> (Regions, Application) {
     let regions = Regions::start().await;
@@ -41,8 +41,8 @@ fn has_blob(body: &mut Body) -> bool {
 #[tokio::test]
 async fn a_new_blob_of_any_node_needs_no_pull_also_behind_unacknowledged_ones() {
     let (regions, mut recipient) = caught_up().await;
-    let attached = Gate::install(&regions.near, has_blob);
-    attached.open();
+    let inline = Gate::install(&regions.near, has_blob);
+    inline.open();
     for (number, node) in regions.far.iter().chain(&regions.far).enumerate() {
         let mut sender = Application::idle(node.public, handshake(&format!("a{number:063x}"))).await;
         regions.take_pulls();
@@ -50,9 +50,9 @@ async fn a_new_blob_of_any_node_needs_no_pull_also_behind_unacknowledged_ones() 
         sender.store(&number.to_string(), &proven_id(1), &body(number, 1000)).await;
         recipient.expect_blob(&body(number, 1000)).await;
         let (pulls, took) = (regions.take_pulls(), begun.elapsed());
-        counter_is(|| attached.count(), number + 1).await;
+        counter_is(|| inline.count(), number + 1).await;
         // No test can stop the wall clock. The mailbox crate tests both sides of this limit.
-        assert!(pulls == 0 || took > ATTACHED_LIFE, "{pulls} pulls within {took:?}");
+        assert!(pulls == 0 || took > INLINE_LIFE, "{pulls} pulls within {took:?}");
     }
 }
 
@@ -105,13 +105,13 @@ async fn a_blob_that_is_purged_on_its_way_is_not_delivered() {
 }
 
 #[tokio::test]
-async fn no_blob_is_attached_while_half_a_mebibyte_is_unconfirmed() {
+async fn no_blob_is_inline_while_half_a_mebibyte_is_unconfirmed() {
     const BYTES: usize = 64 << 10;
     let (regions, mut recipient) = caught_up().await;
     let confirmations =
         Gate::install(&regions.far[0], |body| matches!(body, Body::MailInterest(it) if it.confirmed > 0));
-    let attached = Gate::install(&regions.near, has_blob);
-    attached.open();
+    let inline = Gate::install(&regions.near, has_blob);
+    inline.open();
     let mut deliver = async |number: usize| {
         fill(&regions.far[0], number..number + 1, BYTES).await;
         let blob = recipient.expect_blob(&body(number, BYTES)).await;
@@ -121,10 +121,10 @@ async fn no_blob_is_attached_while_half_a_mebibyte_is_unconfirmed() {
     for number in 0..12 {
         deliver(number).await;
     }
-    assert_eq!(attached.count(), 8);
+    assert_eq!(inline.count(), 8);
     confirmations.open();
     deliver(12).await;
-    counter_is(|| attached.count(), 9).await;
+    counter_is(|| inline.count(), 9).await;
 }
 
 #[tokio::test]

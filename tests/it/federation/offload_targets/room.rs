@@ -15,7 +15,7 @@ use crate::support::{TestNode, id, until, until_async};
 const EXCESS: i64 = 4;
 const FULL: u8 = (BLOBS_KEPT + EXCESS) as u8;
 
-/// Makes a node answer like an older release, which does not report its free space.
+/// Makes a node answer like one that accepts no blobs.
 pub fn hide(node: &TestNode) {
     mailbox_frames(node, |_, body| match body {
         Body::MailCopies(asked) if asked.messages.is_empty() => {

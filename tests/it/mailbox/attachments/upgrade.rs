@@ -1,11 +1,10 @@
-//! A node of the last release keeps, serves and deletes the attachments in its store. Before 0.4.0, it does so
-//! without knowing what they are.
+//! A node of the last release keeps, serves and deletes the attachments in its store.
 
 use super::*;
 use crate::support::backends::{apply, on_both_backends};
 use crate::support::cluster::live_nodes_are;
 use crate::support::metrics::metrics_sum_to;
-use crate::support::release::{is_release_before, released};
+use crate::support::release::released;
 use crate::support::{Process, RestartableNode};
 
 #[apply(on_both_backends)]
@@ -24,9 +23,7 @@ async fn a_file_is_read_and_released_after_its_node_was_rolled_back() {
 
     ask_as(new, CAROL, &release()).await;
     download(new, 0..3).await;
-    if !is_release_before([0, 4, 0]) {
-        download(old, 0..3).await;
-    }
+    download(old, 0..3).await;
     ask_as(new, BOB, &release()).await;
     is_gone(new).await;
     metrics_sum_to(&addresses, "waystation_mailbox_blobs", 0.0).await;

@@ -1,7 +1,7 @@
 //! Mailboxes lose nothing that was stored, and deliver nothing that was deleted, while nodes are killed at random
 //! moments, join and leave, and disks fill up.
 //!
-//! `make torture` kills nodes for fifty rounds. `TORTURE_ROUNDS` sets their number, and `TORTURE_SEED` repeats a run.
+//! `TORTURE_ROUNDS` sets the number of rounds, and `TORTURE_SEED` repeats a run.
 
 mod check; // compares the mailboxes with the model
 mod cluster; // kills two of a cluster's three nodes in turn

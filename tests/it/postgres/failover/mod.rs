@@ -4,7 +4,7 @@
 //! standby, and one of three nodes is killed. The stall matters: without it an asynchronous standby is seldom behind.
 //! In every other round the disk survives, and the former primary comes back and accepts writes before the node restarts.
 //!
-//! `make failovers` runs thirty rounds. `FAILOVER_ROUNDS` sets their number, and `FAILOVER_SEED` repeats their choices.
+//! `FAILOVER_ROUNDS` sets the number of rounds, and `FAILOVER_SEED` repeats their choices.
 
 mod ledger; // what clients were told, and which promises were broken
 mod load; // senders and recipients

@@ -16,9 +16,6 @@
 //!
 //! Heartbeats tell a node that the sender has declared it dead. It then takes the sender out of its own view for a
 //! moment, so that both see the other join again.
-//!
-//! Nodes of earlier releases send no heartbeats. They are judged by their counter in the gossip library, as they judge
-//! all others.
 
 mod local_health;
 mod record;
@@ -60,10 +57,6 @@ pub const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Shortest time for which a node is probed before it is dead, whatever others report.
 const MIN_PROBING: Duration = Duration::from_secs(1);
-
-/// A tick that is this late may have made nodes of earlier releases declare this one dead, which they do not tell:
-/// their time-out is 1.6 s or more, and the previous tick was 100 ms before this one was due.
-const FATAL_PAUSE: Duration = Duration::from_millis(1500);
 
 /// Most unknown nodes with which an exchange of gossip is started at one tick. The others probe again.
 const MAX_STRANGERS: usize = 8;
@@ -125,10 +118,10 @@ impl Detector {
         }
     }
 
-    /// Adds a node that gossip has named, or updates whether it sends heartbeats.
-    pub fn learn(&mut self, key: u64, address: SocketAddr, sends_heartbeats: bool, now: Millis) {
+    /// Adds a node that gossip has named, unless it is known.
+    pub fn learn(&mut self, key: u64, address: SocketAddr, now: Millis) {
         let time = self.health.time(now);
-        self.others.entry(key).or_insert_with(|| Record::new(address, time)).sends_heartbeats = sends_heartbeats;
+        self.others.entry(key).or_insert_with(|| Record::new(address, time));
     }
 
     /// Removes a node that has left, or that gossip has forgotten.
@@ -148,11 +141,6 @@ impl Detector {
     /// The addresses of the other live nodes.
     pub fn live_addresses(&self) -> impl Iterator<Item = SocketAddr> {
         self.others.values().filter(|record| record.is_live()).map(|record| record.address)
-    }
-
-    /// Whether a node of an earlier release is live. All nodes must then gossip as often as it does.
-    pub fn has_earlier_release(&self) -> bool {
-        self.others.values().any(|record| record.is_live() && !record.sends_heartbeats)
     }
 
     /// Whether this node is short of CPU time.
@@ -176,19 +164,16 @@ impl Detector {
         self.health.tick_by(now.next_multiple_of(if is_busy { INTERVAL } else { REST_INTERVAL }))
     }
 
-    /// Contacts an address at which a node of any release may be.
+    /// Contacts an address at which a node may be.
     pub fn contact(&mut self, address: SocketAddr) {
         let probe = Heartbeat { is_probe: true, ..self.heartbeat(0) };
         self.actions.extend([Action::Gossip(address), Action::Send(address, probe)]);
     }
 
-    /// The counter of a node in the gossip library has grown. That proves a recent life only while all nodes gossip
-    /// often. Beside an earlier release it counts for all nodes, because that may be the only node between two others.
-    pub fn counter_grew(&mut self, key: u64, now: Millis) {
-        if self.others.get(&key).is_some_and(|record| !record.sends_heartbeats) || self.has_earlier_release() {
-            let time = self.health.time(now);
-            self.hear(key, Duration::ZERO, time);
-        }
+    /// Records a sign of life that is no heartbeat.
+    pub fn notice(&mut self, key: u64, now: Millis) {
+        let time = self.health.time(now);
+        self.hear(key, Duration::ZERO, time);
     }
 
     /// Handles a heartbeat that came from `address`.
@@ -257,9 +242,6 @@ impl Detector {
         let late = self.health.tick(now, now.next_multiple_of(REST_INTERVAL));
         let time = self.health.time(now);
         for record in self.others.values_mut() {
-            if late >= FATAL_PAUSE && !record.sends_heartbeats {
-                self.has_changed |= record.rejoin(time);
-            }
             self.has_changed |= record.judge(time);
         }
         let ring = self.ring();
@@ -277,7 +259,7 @@ impl Detector {
         }
         // After a pause, the replies tell which nodes have declared this one dead.
         if std::mem::take(&mut self.has_gained) || late >= MIN_PROBING {
-            let is_wanted = |record: &Record| self.is_missing(record) || (record.is_in_ring() && late >= MIN_PROBING);
+            let is_wanted = |record: &Record| self.is_missing(record) || (record.is_live() && late >= MIN_PROBING);
             for (key, _) in self.others.iter().filter(|(_, record)| is_wanted(record)) {
                 drafts.entry(*key).or_default().is_probe = true;
             }
@@ -300,10 +282,10 @@ impl Detector {
             return;
         }
         // The nodes that are probed only from now on are asked about next time, if they have not replied by then.
-        let silent = self.others.iter().filter(|(_, record)| record.is_in_ring() && record.probing.is_some());
+        let silent = self.others.iter().filter(|(_, record)| record.is_live() && record.probing.is_some());
         let silent: BTreeSet<_> = silent.map(|(key, _)| *key).collect();
         let is_first = self.roll_call.replace(time + ROLL_CALL_INTERVAL).is_none();
-        for (key, record) in self.others.iter_mut().filter(|(_, record)| record.is_in_ring()) {
+        for (key, record) in self.others.iter_mut().filter(|(_, record)| record.is_live()) {
             if is_first {
                 // It may have fallen silent in the same moment. If it has a live watcher, that one corrects this.
                 record.suspect(ROLL_CALL_AFTER, time);
@@ -314,9 +296,9 @@ impl Detector {
 
     /// Probes the nodes that are to be probed, and asks their watchers about them.
     fn draft_probes(&self, drafts: &mut BTreeMap<u64, Draft>, ring: &[u64]) {
-        for (key, record) in self.others.iter().filter(|(_, record)| record.probing.is_some()) {
+        for (key, _) in self.others.iter().filter(|(_, record)| record.probing.is_some()) {
             drafts.entry(*key).or_default().is_probe = true;
-            for watcher in neighbours(ring, *key).filter(|_| record.sends_heartbeats) {
+            for watcher in neighbours(ring, *key) {
                 drafts.entry(watcher).or_default().asks_about.insert(*key);
             }
         }
@@ -329,14 +311,13 @@ impl Detector {
             if let Some(record) = self.others.get(&key).filter(|record| record.differs) {
                 // One of the two has missed a change of metadata, a death or a return.
                 self.actions.push(Action::Gossip(record.address));
-                let absent = self.others.iter().filter(|(_, other)| other.sends_heartbeats && !other.is_live());
+                let absent = self.others.iter().filter(|(_, other)| !other.is_live());
                 draft.asks_about.extend(absent.map(|(key, _)| *key));
             }
         }
         let in_turn = self.others.range(self.turn..).skip_while(|(key, _)| **key == self.turn);
-        let is_due = |record: &Record| {
-            self.is_missing(record) || (record.is_in_ring() && record.deaths_confirmed < record.deaths)
-        };
+        let is_due =
+            |record: &Record| self.is_missing(record) || (record.is_live() && record.deaths_confirmed < record.deaths);
         if let Some((key, _)) = in_turn.chain(self.others.range(..=self.turn)).find(|(_, record)| is_due(record)) {
             self.turn = *key;
             drafts.entry(*key).or_default().is_probe = true;
@@ -350,7 +331,7 @@ impl Detector {
 
     /// The keys of the nodes in the ring, this one included, in order.
     fn ring(&self) -> Vec<u64> {
-        let mut ring: Vec<_> = self.others.iter().filter(|(_, r)| r.is_in_ring()).map(|(key, _)| *key).collect();
+        let mut ring: Vec<_> = self.others.iter().filter(|(_, r)| r.is_live()).map(|(key, _)| *key).collect();
         ring.insert(ring.partition_point(|key| *key < self.me), self.me);
         ring
     }
@@ -358,9 +339,6 @@ impl Detector {
     fn send(&mut self, to: u64, draft: &Draft, time: Duration) {
         let heartbeat = self.heartbeat(to);
         let Some(record) = self.others.get(&to) else { return };
-        if !record.sends_heartbeats {
-            return self.actions.push(Action::Gossip(record.address));
-        }
         let asked = draft.asks_about.iter().filter(|key| **key != to).take(MAX_REPORTS);
         let questions = asked.filter_map(|key| Some(self.others.get(key)?.question(*key, time))).collect();
         let heartbeat = Heartbeat { is_probe: draft.is_probe, questions, ..heartbeat };

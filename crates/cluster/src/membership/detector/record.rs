@@ -36,8 +36,6 @@ pub struct Record {
     pub published: SocketAddr,
     /// The address from which its last heartbeat came.
     pub address: SocketAddr,
-    /// False for a node of an earlier release, whose only sign of life is its counter in gossip.
-    pub sends_heartbeats: bool,
     pub verdict: Verdict,
     /// The number of its latest known heartbeat.
     pub number: u64,
@@ -60,7 +58,6 @@ impl Record {
         Self {
             published: address,
             address,
-            sends_heartbeats: false,
             verdict: Verdict::Dead,
             number: 0,
             heard: Duration::ZERO,
@@ -77,25 +74,16 @@ impl Record {
         self.verdict == Verdict::Live
     }
 
-    /// Whether the node is live, and takes part in the exchange of heartbeats.
-    pub fn is_in_ring(&self) -> bool {
-        self.is_live() && self.sends_heartbeats
-    }
-
     /// How long a live node has been silent. One that is not probed has watchers that vouch for it.
     pub fn silence(&self, time: Duration) -> Duration {
-        match self.probing {
-            _ if !self.is_live() => Duration::ZERO,
-            Some(probing) => time.saturating_sub(self.heard.max(probing.silent_since)),
-            None if self.sends_heartbeats => Duration::ZERO,
-            None => time.saturating_sub(self.heard),
-        }
+        let probing = self.probing.filter(|_| self.is_live());
+        probing.map_or(Duration::ZERO, |probing| time.saturating_sub(self.heard.max(probing.silent_since)))
     }
 
-    /// Starts to probe a node of the ring that has been silent for so long, by this node's knowledge or another's.
+    /// Starts to probe a live node that has been silent for so long, by this node's knowledge or another's.
     /// Returns false if it is probed already, or was heard a moment ago.
     pub fn suspect(&mut self, silence: Duration, time: Duration) -> bool {
-        let is_new = self.is_in_ring() && self.probing.is_none() && time.saturating_sub(self.heard) >= SUSPECT_AFTER;
+        let is_new = self.is_live() && self.probing.is_none() && time.saturating_sub(self.heard) >= SUSPECT_AFTER;
         if is_new {
             let silent_since = time.saturating_sub(silence.min(TIMEOUT - MIN_PROBING));
             self.probing = Some(Probing { began: time, silent_since });

@@ -51,7 +51,7 @@ impl Cluster {
     fn starting(size: usize) -> Self {
         let node = |me| {
             let mut detector = Detector::new(key(me), address(me), Millis(0));
-            (0..size).filter(|n| *n != me).for_each(|n| detector.learn(key(n), address(n), true, Millis(0)));
+            (0..size).filter(|n| *n != me).for_each(|n| detector.learn(key(n), address(n), Millis(0)));
             let verdicts = vec![Verdict::Dead; size];
             Node { detector, inbox: VecDeque::new(), runs_from: Millis(0), waits: 0..1, verdicts }
         };
@@ -303,27 +303,4 @@ fn a_replayed_heartbeat_keeps_nobody_live() {
         cluster.run(INTERVAL);
     }
     assert_eq!(cluster.changes, [(1, 0, Verdict::Dead)]);
-}
-
-#[test]
-fn a_node_of_an_earlier_release_is_judged_by_its_counter_and_rejoined_after_a_long_pause() {
-    let mut cluster = Cluster::starting(1);
-    cluster.nodes[0].detector.learn(key(1), address(1), false, Millis(0));
-    let gossip = |cluster: &mut Cluster, rounds| {
-        for _ in 0..rounds {
-            cluster.run(INTERVAL);
-            cluster.nodes[0].detector.counter_grew(key(1), cluster.now);
-        }
-        cluster.nodes[0].detector.verdict(key(1)).unwrap()
-    };
-    assert_eq!(gossip(&mut cluster, 50), Verdict::Live);
-    assert!(cluster.nodes[0].detector.has_earlier_release());
-    cluster.pause(0, 2 * SECOND);
-    cluster.run(2 * SECOND);
-    assert_eq!(gossip(&mut cluster, 0), Verdict::Rejoining);
-    assert_eq!(gossip(&mut cluster, 50), Verdict::Live);
-    cluster.run(DETECTION);
-    assert_eq!(gossip(&mut cluster, 0), Verdict::Dead);
-    assert!(!cluster.nodes[0].detector.has_earlier_release());
-    assert_eq!(cluster.sent, 0, "it gets no heartbeats");
 }

@@ -25,8 +25,6 @@ const MAX_MARKS: usize = 4 * MAX_PAGE_BLOBS;
 pub struct Distant {
     /// For each [`MailboxKind`], the first page that came with the list of holders, and when it arrived.
     first_pages: [Option<(Instant, Pulled)>; 2],
-    /// Whether the holder keeps receipts in order by itself, so that marks may be sent in the background.
-    orders_receipts: bool,
     /// The delivery marks that wait until the holder has answered the previous batch. `None` while no task is sending
     /// marks.
     marks: Option<Vec<MessageKey>>,
@@ -40,8 +38,8 @@ pub enum QueuedMarks {
     First,
     /// The marks are queued, and a running task will send them.
     Behind,
-    /// The marks are not queued, so the caller must send them itself. The holder is in this cluster, runs an older
-    /// release, or has a full queue.
+    /// The marks are not queued, so the caller must send them itself. The holder is in this cluster, or has a full
+    /// queue.
     Refused,
 }
 
@@ -70,7 +68,7 @@ impl DeliveryState {
         let holder = self.heard_from(Some(location));
         kinds.for_each(|kind| self.interrupted(kind, holder));
         for (kind, page) in pages {
-            self.learn_from(holder, &page);
+            self.set_clock_lead(holder, page.clock_lead);
             if let Some(distant) = self.distant_mut(holder).filter(|_| is_new) {
                 distant.first_pages[kind as usize] = Some((Instant::now(), page));
             }
@@ -83,21 +81,8 @@ impl DeliveryState {
         (since.elapsed() < FIRST_PAGE_LIFE && self.cursor(kind, holder).is_none()).then_some(page)
     }
 
-    /// Saves the information about its holder that a page carries: the clock offset, and whether the holder orders
-    /// receipts.
-    pub fn learn_from(&mut self, holder: Holder, page: &Pulled) {
-        self.set_clock_lead(holder, page.clock_lead);
-        self.set_orders_receipts(holder, page.orders_receipts);
-    }
-
-    pub(super) fn set_orders_receipts(&mut self, holder: Holder, orders_receipts: bool) {
-        if let Some(distant) = self.distant_mut(holder) {
-            distant.orders_receipts = orders_receipts;
-        }
-    }
-
     pub fn queue_marks(&mut self, holder: Holder, messages: &[MessageKey]) -> QueuedMarks {
-        match self.distant_mut(holder).filter(|distant| distant.orders_receipts).map(|distant| &mut distant.marks) {
+        match self.distant_mut(holder).map(|distant| &mut distant.marks) {
             Some(Some(waiting)) if waiting.len() < MAX_MARKS => {
                 waiting.extend_from_slice(messages);
                 QueuedMarks::Behind

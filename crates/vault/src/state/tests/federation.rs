@@ -138,7 +138,7 @@ fn a_session_in_this_cluster_outranks_one_in_another_whenever_it_is_found() {
         let effects = if by_lookup {
             node.located(LookupResult::At(remote(1), Liveness::Polling, Epoch(1)))
         } else {
-            node.registered_at(1, Some(Liveness::Polling), 1).1
+            node.registered_at(1, Liveness::Polling, 1).1
         };
         assert_eq!(delivers(&effects, 1), ["r1"], "by lookup: {by_lookup}");
         assert_eq!(frames_to(&found(&mut node, Some("eu")), &remote_cluster("eu")), [""; 0]);
@@ -222,7 +222,7 @@ fn an_agent_whose_vault_may_be_at_a_silent_node_of_another_cluster_is_told_to_tr
         _ => None,
     });
     let refused = to_caller.expect("a refusal");
-    assert_eq!(refused.reason(), Reason::Full, "older releases know no other reason that blames the relay");
+    assert_eq!(refused.reason(), Reason::Full, "this reason blames the relay");
     let (mut node, agent) = origin();
     found(&mut node, Some("eu"));
     node.call(|state, context| state.handle_refused(&remote_cluster("eu"), &refused, context));

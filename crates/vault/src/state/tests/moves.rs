@@ -53,10 +53,10 @@ fn a_newer_poll_at_another_node_gets_no_requests_of_a_socket_and_hands_over_its_
     let mut pair = Pair::with(&["r1"]);
     let live = (Liveness::Live, Epoch(1));
     for node in [&mut pair.home, &mut pair.origin] {
-        let (_, effects) = node.registered_at(2, Some(POLL.0), POLL.1.0);
+        let (_, effects) = node.registered_at(2, POLL.0, POLL.1.0);
         assert!(effects.is_empty(), "{effects:?}");
     }
-    let (answer, _) = pair.home.registered_at(2, Some(POLL.0), POLL.1.0);
+    let (answer, _) = pair.home.registered_at(2, POLL.0, POLL.1.0);
     assert_eq!(answer, HandoverReply::Outranked(live));
     let effects = pair.submit("r2");
     assert_eq!(delivers(&effects, 1), ["r2"], "the origin goes on sending to the socket");
@@ -85,16 +85,6 @@ fn a_poll_does_not_lift_a_socket_above_a_newer_one_elsewhere() {
     let effects = pair.home.open(Session { outbox: None, ..session(5, 5, &Client::new()) });
     assert!(effects.contains(&Effect::HoldPresence(Epoch(1), Liveness::Live)), "{effects:?}");
     let (_, effects) = pair.home.registered_at(2, LIVE, 2);
-    assert_eq!(delivers(&effects, 2), ["r1"]);
-}
-
-#[test]
-fn a_node_that_reports_no_liveness_is_compared_by_epoch() {
-    let mut poller = polling();
-    let (answer, _) = poller.registered_at(1, None, 4);
-    assert_eq!(answer, HandoverReply::Outranked(POLL));
-    let mut pair = Pair::with(&["r1"]);
-    let (_, effects) = pair.home.registered_at(2, None, 2);
     assert_eq!(delivers(&effects, 2), ["r1"]);
 }
 

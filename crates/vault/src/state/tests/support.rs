@@ -40,7 +40,7 @@ pub const TTL: Duration = Duration::from_secs(300);
 pub const ROOMY: Bounds = Bounds { grace: GRACE, max_pending: 1_000, pending_bytes: 1 << 30 };
 
 /// The liveness that a node with a socket of the vault reports.
-pub const LIVE: Option<Liveness> = Some(Liveness::Live);
+pub const LIVE: Liveness = Liveness::Live;
 
 /// The vault to which all requests go.
 pub const VAULT: &str = "vault_demo01";
@@ -166,12 +166,7 @@ impl Node {
     }
 
     /// The vault registers at the node of that number.
-    pub fn registered_at(
-        &mut self,
-        node: usize,
-        liveness: Option<Liveness>,
-        epoch: u64,
-    ) -> (HandoverReply, Vec<Effect>) {
+    pub fn registered_at(&mut self, node: usize, liveness: Liveness, epoch: u64) -> (HandoverReply, Vec<Effect>) {
         self.apply(|state, context| state.handle_registered_at(&remote(node), liveness, Epoch(epoch), context))
     }
 

@@ -97,9 +97,8 @@ impl Cluster {
     fn reply_to(&mut self, from: usize, to: usize, question: Question) -> Reply {
         match question {
             Question::Handover(_, (liveness, epoch)) => {
-                let reply = self.call(to, |state, context| {
-                    state.handle_registered_at(&remote(from), Some(liveness), epoch, context)
-                });
+                let reply =
+                    self.call(to, |state, context| state.handle_registered_at(&remote(from), liveness, epoch, context));
                 match reply {
                     Some(HandoverReply::Outranked(rank)) => Reply::Outranked(rank),
                     Some(HandoverReply::Sent(_)) | None => Reply::Done(true),

@@ -32,12 +32,12 @@ impl Pair {
         Self { sender, recipient, mailbox: mailbox.to_owned(), blobs: 0 }
     }
 
-    /// Connects, and sends blobs until one has arrived attached to its announcement.
+    /// Connects, and sends blobs until one has arrived inline with its announcement.
     async fn caught_up(nodes: &[TestNode]) -> Self {
         let mut pair = Self::connect(nodes, &id('a'), &id('b')).await;
         until_async("the recipient has caught up", async || {
             pair.life(true).await;
-            nodes[1].node().metrics.mailbox.attached.get() > 0
+            nodes[1].node().metrics.mailbox.inline.get() > 0
         })
         .await;
         pair
@@ -147,7 +147,7 @@ async fn a_sender_gets_both_receipts_while_a_recipient_acknowledges_promptly_and
 
 #[tokio::test]
 #[ignore = "needs a quiet machine"]
-async fn a_blob_is_attached_for_three_nodes_and_not_for_four() {
+async fn a_blob_is_inline_for_three_nodes_and_not_for_four() {
     let nodes = cluster(5).await;
     let mut pair = Pair::caught_up(&nodes).await;
     let copies = count(&nodes[1], has_blob);

@@ -1,4 +1,4 @@
-//! Tests of when an attached blob saves a read, and when its acknowledgment saves a delivery mark.
+//! Tests of when an inline blob saves a read, and when its acknowledgment saves a delivery mark.
 
 use std::future::poll_fn;
 use std::net::Ipv4Addr;
@@ -65,10 +65,10 @@ impl Fixture {
     /// Announces a blob that no store has. Returns whether the client got it, and whether its holder is to be read.
     async fn announce(&self, follows: Stamp, stamp: Stamp) -> (bool, bool) {
         let id = BlobId::new(stamp, MessageKey::of("s", "client", &stamp.get().to_string()));
-        let attached = Attached { blob: blob_with(id), follows };
-        self.session.delivery.lock().add_attached(None, &attached);
+        let inline = Inline { blob: blob_with(id), follows };
+        self.session.delivery.lock().add_inline(None, &inline);
         let mut has_arrived = false;
-        self.run(self.delivery.deliver_attached(self.recipient()), || has_arrived = true).await;
+        self.run(self.delivery.deliver_inline(self.recipient()), || has_arrived = true).await;
         (has_arrived, !self.session.delivery.lock().take_holders(MailboxKind::Blobs).is_empty())
     }
 
@@ -87,7 +87,7 @@ impl Fixture {
                 self.session.delivery.lock().acknowledge(MailboxKind::Blobs, message);
             }
         };
-        self.run(self.delivery.send_attached(self.recipient(), &mut batch), on_blob).await;
+        self.run(self.delivery.send_inline(self.recipient(), &mut batch), on_blob).await;
         let took = begun.elapsed();
         // Only the first mark of a blob returns its receipt.
         let receipts = store.blobs.mark_delivered(mailbox, vec![message], context.moment()).await.unwrap();

@@ -1,50 +1,49 @@
-//! Buffers the blobs that arrived *attached* to their announcement until the session's delivery task sends them.
+//! Buffers the blobs that arrived *inline* with their announcement until the session's delivery task sends them.
 //!
-//! Attaching a blob is only an optimization that saves a read. An attached blob can be dropped at any time, as long as
+//! Inlining a blob is only an optimization that saves a read. An inline blob can be dropped at any time, as long as
 //! its holder is then read instead.
 
 use super::Holder;
 use waystation_domain::mailbox::{BlobPosition, Stamp};
 use waystation_store::{PageLimit, StoredBlob, Tail};
 
-/// The limits for attached blobs. A recipient with this much waiting has not caught up, and reads further blobs in
-/// pages. A single blob over the byte limit is never attached, because it would delay the other frames on a link.
-pub const MAX_ATTACHED: PageLimit = PageLimit { blobs: 64, bytes: 512 << 10 };
+/// The limits for inline blobs. A recipient with this much waiting has not caught up, and reads further blobs in
+/// pages. A single blob over the byte limit is never sent inline, because it would delay the other frames on a link.
+pub const MAX_INLINE: PageLimit = PageLimit { blobs: 64, bytes: 512 << 10 };
 
 /// A newly stored blob that is sent along with its announcement.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Attached {
+pub struct Inline {
     pub blob: StoredBlob,
     /// An upper bound on the stamps of all earlier blobs in the same mailbox and store. If a session's cursor has
     /// reached this stamp, the session can deliver the blob without skipping any other.
     pub follows: Stamp,
 }
 
-impl Attached {
-    /// Prepares a blob for being attached. `tail` describes the mailbox before the blob was stored. Returns `None` if
-    /// the blob or the mailbox's earlier contents exceed [`MAX_ATTACHED`].
+impl Inline {
+    /// Prepares a blob to be sent inline. `tail` describes the mailbox before the blob was stored. Returns `None` if
+    /// the blob or the mailbox's earlier contents exceed [`MAX_INLINE`].
     pub fn behind(tail: Tail, blob: StoredBlob) -> Option<Self> {
-        let has_caught_up =
-            tail.usage.blobs < MAX_ATTACHED.blobs as u64 && tail.usage.bytes < MAX_ATTACHED.bytes as u64;
-        (has_caught_up && blob.body.len() <= MAX_ATTACHED.bytes).then_some(Self { blob, follows: tail.stamp })
+        let has_caught_up = tail.usage.blobs < MAX_INLINE.blobs as u64 && tail.usage.bytes < MAX_INLINE.bytes as u64;
+        (has_caught_up && blob.body.len() <= MAX_INLINE.bytes).then_some(Self { blob, follows: tail.stamp })
     }
 }
 
-/// The attached blobs of a session, each with its holder.
+/// The inline blobs of a session, each with its holder.
 #[derive(Debug, Default)]
-pub struct AttachedBlobs(Vec<(Holder, Attached)>);
+pub struct InlineBlobs(Vec<(Holder, Inline)>);
 
-impl AttachedBlobs {
+impl InlineBlobs {
     pub fn bytes(&self) -> usize {
         self.0.iter().map(|(_, waiting)| waiting.blob.body.len()).sum()
     }
 
     /// Adds a blob. Returns false if the buffer is full.
     #[must_use]
-    pub fn push(&mut self, holder: Holder, attached: &Attached) -> bool {
-        let has_room = self.0.len() < MAX_ATTACHED.blobs && self.bytes() < MAX_ATTACHED.bytes;
+    pub fn push(&mut self, holder: Holder, inline: &Inline) -> bool {
+        let has_room = self.0.len() < MAX_INLINE.blobs && self.bytes() < MAX_INLINE.bytes;
         if has_room {
-            self.0.push((holder, attached.clone()));
+            self.0.push((holder, inline.clone()));
         }
         has_room
     }
@@ -53,10 +52,10 @@ impl AttachedBlobs {
     /// between the cursors and these blobs.
     pub fn after(mut self, cursor_of: impl Fn(Holder) -> Option<BlobPosition>) -> (Vec<(Holder, StoredBlob)>, bool) {
         // Each connection announces its own blobs, so those of two senders may arrive in either order.
-        self.0.sort_by_key(|(_, attached)| attached.blob.position);
+        self.0.sort_by_key(|(_, inline)| inline.blob.position);
         let mut batch: Vec<(Holder, StoredBlob)> = Vec::with_capacity(self.0.len());
         let mut is_gapless = true;
-        for (holder, Attached { blob, follows }) in self.0 {
+        for (holder, Inline { blob, follows }) in self.0 {
             let last = batch.iter().rfind(|(other, _)| *other == holder).map(|(_, last)| last.position);
             let cursor = last.or_else(|| cursor_of(holder));
             if cursor < Some(blob.position) {
@@ -73,18 +72,18 @@ mod tests {
     use super::*;
     use waystation_domain::mailbox::{BlobId, MessageKey, Usage};
 
-    fn attached(follows: u64, stamp: u64, bytes: usize) -> Attached {
+    fn inline(follows: u64, stamp: u64, bytes: usize) -> Inline {
         let id = BlobId::new(Stamp::new(stamp).unwrap(), MessageKey::of("s", "r", "m"));
         let blob =
             StoredBlob { position: BlobPosition { rank: 0, id }, header: "".into(), body: vec![0; bytes].into() };
-        Attached { blob, follows: Stamp::new(follows).unwrap() }
+        Inline { blob, follows: Stamp::new(follows).unwrap() }
     }
 
     /// Buffers blobs, each given as its `follows` and its own stamp, and takes those after a cursor at stamp 2.
     fn after_cursor(arrivals: &[(u64, u64)]) -> (Vec<u64>, bool) {
-        let mut waiting = AttachedBlobs::default();
-        assert!(arrivals.iter().all(|(follows, stamp)| waiting.push(Holder::Here, &attached(*follows, *stamp, 0))));
-        let (batch, is_gapless) = waiting.after(|_| Some(attached(0, 2, 0).blob.position));
+        let mut waiting = InlineBlobs::default();
+        assert!(arrivals.iter().all(|(follows, stamp)| waiting.push(Holder::Here, &inline(*follows, *stamp, 0))));
+        let (batch, is_gapless) = waiting.after(|_| Some(inline(0, 2, 0).blob.position));
         (batch.iter().map(|(_, blob)| blob.position.id.stamp().get()).collect(), is_gapless)
     }
 
@@ -102,20 +101,20 @@ mod tests {
 
     #[test]
     fn a_session_keeps_no_more_than_the_limits() {
-        for (bytes, most) in [(0, MAX_ATTACHED.blobs), (MAX_ATTACHED.bytes / 2, 2)] {
-            let mut waiting = AttachedBlobs::default();
-            assert_eq!((1..100).filter(|stamp| waiting.push(Holder::Here, &attached(0, *stamp, bytes))).count(), most);
+        for (bytes, most) in [(0, MAX_INLINE.blobs), (MAX_INLINE.bytes / 2, 2)] {
+            let mut waiting = InlineBlobs::default();
+            assert_eq!((1..100).filter(|stamp| waiting.push(Holder::Here, &inline(0, *stamp, bytes))).count(), most);
         }
     }
 
     #[test]
-    fn no_blob_is_attached_that_is_large_or_behind_a_backlog() {
-        let is_attached = |blobs: usize, bytes: usize, own_bytes| {
+    fn no_blob_is_inline_that_is_large_or_behind_a_backlog() {
+        let is_inline = |blobs: usize, bytes: usize, own_bytes| {
             let tail = Tail { usage: Usage { blobs: blobs as u64, bytes: bytes as u64 }, ..Tail::default() };
-            Attached::behind(tail, attached(0, 1, own_bytes).blob).is_some()
+            Inline::behind(tail, inline(0, 1, own_bytes).blob).is_some()
         };
-        let PageLimit { blobs, bytes } = MAX_ATTACHED;
-        assert!(is_attached(blobs - 1, bytes - 1, bytes));
-        assert!(!is_attached(blobs, 0, 0) && !is_attached(1, bytes, 0) && !is_attached(0, 0, bytes + 1));
+        let PageLimit { blobs, bytes } = MAX_INLINE;
+        assert!(is_inline(blobs - 1, bytes - 1, bytes));
+        assert!(!is_inline(blobs, 0, 0) && !is_inline(1, bytes, 0) && !is_inline(0, 0, bytes + 1));
     }
 }

@@ -1,53 +1,53 @@
-//! The fast path for a recipient that is online: delivers blobs that arrived [attached](Attached) to their
+//! The fast path for a recipient that is online: delivers blobs that arrived [inline](Inline) with their
 //! announcement, without reading a page from their holder.
 //!
-//! Attached blobs are used only if reading the holder would certainly give the same result. In case of doubt they are
+//! Inline blobs are used only if reading the holder would certainly give the same result. In case of doubt they are
 //! dropped, and the holder is read as usual.
 
 use std::sync::Arc;
 
 use super::holders::{Marks, is_fresh};
-use super::memory::admit_attached;
+use super::memory::admit_inline;
 use super::{Delivery, Recipient, Stop};
-use crate::session::{Attached, Holder, Location, MailboxKind};
+use crate::session::{Holder, Inline, Location, MailboxKind};
 use waystation_domain::mailbox::MailboxKey;
 use waystation_platform::time;
 use waystation_store::StoredBlob;
 
 impl Delivery {
     /// Like [`Delivery::blob_stored`], but sends the blob along with the announcement.
-    pub fn attach(self: &Arc<Self>, mailbox: MailboxKey, attached: Attached) {
+    pub fn attach(self: &Arc<Self>, mailbox: MailboxKey, inline: Inline) {
         // Only a page tells the reader where earlier blobs of the mailbox have moved.
         if self.store.moves.targets.contains_key(&mailbox) {
-            return self.blob_stored(mailbox, attached.blob.position, false);
+            return self.blob_stored(mailbox, inline.blob.position, false);
         }
-        self.wake_all_with(mailbox, None, &attached);
-        self.nodes.announce_attached(mailbox, attached);
+        self.wake_all_with(mailbox, None, &inline);
+        self.nodes.announce_inline(mailbox, inline);
     }
 
-    /// Hands an attached blob to this node's sessions of a mailbox, and wakes them. `location` is the blob's store, or
+    /// Hands an inline blob to this node's sessions of a mailbox, and wakes them. `location` is the blob's store, or
     /// `None` for this node's store.
-    pub fn wake_all_with(self: &Arc<Self>, mailbox: MailboxKey, location: Option<&Location>, attached: &Attached) {
+    pub fn wake_all_with(self: &Arc<Self>, mailbox: MailboxKey, location: Option<&Location>, inline: &Inline) {
         for session in self.sessions.of(&mailbox) {
-            // Device messages are never delivered as attached blobs. A federated cluster may attach one anyway, because
+            // Device messages are never delivered as inline blobs. A federated cluster may inline one anyway, because
             // a device message of version zero looks like an ordinary blob to it.
             if session.kind_of(&mailbox) == MailboxKind::Devices {
-                return self.wake_all(mailbox, location, Some(attached.blob.position), false);
+                return self.wake_all(mailbox, location, Some(inline.blob.position), false);
             }
             // Do not give the blob to a session that will not deliver it, or it would stay in memory.
             let reads = !session.who.send_only && session.may_read_now(MailboxKind::Blobs);
-            match admit_attached(&session, attached).filter(|_| reads) {
-                Some(attached) => session.delivery.lock().add_attached(location, &attached),
+            match admit_inline(&session, inline).filter(|_| reads) {
+                Some(inline) => session.delivery.lock().add_inline(location, &inline),
                 None => drop(session.delivery.lock().add_holder(location, MailboxKind::Blobs)),
             }
             self.wake(&session);
         }
     }
 
-    /// Delivers the session's attached blobs if no other blob has to come first. Otherwise drops them, and marks their
+    /// Delivers the session's inline blobs if no other blob has to come first. Otherwise drops them, and marks their
     /// holders to be read.
-    pub(super) async fn deliver_attached(self: &Arc<Self>, to: Recipient<'_>) -> Result<(), Stop> {
-        let (mut batch, is_next) = to.session.delivery.lock().take_attached();
+    pub(super) async fn deliver_inline(self: &Arc<Self>, to: Recipient<'_>) -> Result<(), Stop> {
+        let (mut batch, is_next) = to.session.delivery.lock().take_inline();
         if batch.is_empty() {
             return Ok(());
         }
@@ -55,10 +55,10 @@ impl Delivery {
             && self.has_all_consents(to, &batch).await
             && self.is_still_deliverable(to, &batch)
             && !self.may_predate_purge(to, &batch).await;
-        let sent = if is_usable { self.send_attached(to, &mut batch).await } else { Ok(()) };
+        let sent = if is_usable { self.send_inline(to, &mut batch).await } else { Ok(()) };
         let mut state = to.session.delivery.lock();
         if is_usable && sent.is_ok() {
-            self.context.metrics.mailbox.attached.inc_by(batch.len() as u64);
+            self.context.metrics.mailbox.inline.inc_by(batch.len() as u64);
             batch.iter().for_each(|(holder, blob)| state.advance(to.kind, *holder, blob.position));
         } else {
             batch.iter().for_each(|(holder, _)| state.interrupted(to.kind, *holder));
@@ -66,13 +66,9 @@ impl Delivery {
         sent
     }
 
-    /// Sends a batch of attached blobs. If the batch is a single blob, its delivery mark may wait for the
+    /// Sends a batch of inline blobs. If the batch is a single blob, its delivery mark may wait for the
     /// acknowledgment.
-    async fn send_attached(
-        self: &Arc<Self>,
-        to: Recipient<'_>,
-        batch: &mut [(Holder, StoredBlob)],
-    ) -> Result<(), Stop> {
+    async fn send_inline(self: &Arc<Self>, to: Recipient<'_>, batch: &mut [(Holder, StoredBlob)]) -> Result<(), Stop> {
         let ack = match batch {
             [(_, lone)] => to.session.delivery.lock().expect_ack(lone.position.id.message()),
             _ => None,
