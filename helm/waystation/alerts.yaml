@@ -4,8 +4,7 @@
 # cluster and region of waystation_build_info. Labels that do not exist, such as namespace outside of Kubernetes, match
 # as empty ones.
 #
-# Nodes with one database report the same store, which waystation_store_info names, and raise one alert for it. Nodes of
-# older releases do not have that metric, so a rule for nodes with a store of their own says `unless`.
+# Nodes with one database report the same store, which waystation_store_info names, and raise one alert for it.
 groups:
   - name: waystation-cluster
     rules:
