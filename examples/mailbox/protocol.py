@@ -36,7 +36,8 @@ def shake_hands(socket: ClientConnection, key: SigningKey) -> None:
     me, nonce, now = bytes(key.verify_key).hex(), os.urandom(32), int(time.time())
     signature = key.sign(nonce + now.to_bytes(8, "big")).signature
     proof = {"identity_public_key": me, "nonce": nonce.hex(), "timestamp": now, "signature": signature.hex()}
-    write(socket, {"type": "Handshake", "client_id": me, "features": FEATURES, **proof})
+    # With `to_keys`, the relay keeps each blob for the recipient's key, even if that key has never connected.
+    write(socket, {"type": "Handshake", "client_id": me, "features": FEATURES, "to_keys": True, **proof})
     _, answer, _ = read(socket, ANSWER_SECONDS)
     if answer["type"] != "HandshakeAck":
         raise Refused(answer["reason"])

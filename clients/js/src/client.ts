@@ -113,7 +113,7 @@ export class Client {
       sendReceipt: (to, data) => this.#outbox.sendReceipt(to, data),
     };
     this.#refused = new RefusedSenders(this.#closed.signal, this.#report);
-    const limited = { ...options, maxInboxBytes, stallTimeoutMs: stallMs };
+    const limited = { ...options, maxInboxBytes, stallTimeoutMs: stallMs, answerTimeoutMs: timeoutMs };
     if (options.onMessage) {
       this.#inbox = new Inbox(limited, records, replies, this.#refused, this.#attachments, this.#report);
     }

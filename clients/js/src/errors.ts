@@ -32,6 +32,8 @@ const EXPLANATIONS = {
   mailbox_full: "The recipient's mailbox is full",
   sender_share: "This sender's share of the recipient's mailbox is full",
   too_many_refused: "The mailbox's list of refused senders is full; allow some of them again",
+  anonymous: "Nobody is refused, because the blob was posted without a token and without a sender_id",
+  not_a_key: "Another client uses the recipient's id as its routing token, until the recipient has connected once",
   blocked: "The relay's operator has blocked this client",
   clock_skew: "This device's clock differs from the relay's; upgrade the node, or set the clock",
   invalid_proof: "The relay does not accept the proof of the key",

@@ -6,7 +6,7 @@
  */
 
 import { invalid } from "./arguments.js";
-import { relayError, type Report, type WaystationError } from "./errors.js";
+import { relayError, type Report, WaystationError } from "./errors.js";
 import { Lru } from "./lru.js";
 import type { Connection } from "./relay/connection.js";
 import { type Answer, retryTime } from "./relay/protocol.js";
@@ -52,9 +52,15 @@ export class RefusedSenders {
     return (await this.#ask({ type: "AllowSender", id })) !== undefined;
   }
 
-  /** Refuses the sender of a blob, unless the blob has gone, as it has if that sender is refused already. */
+  /**
+   * Refuses the sender of a blob, unless the blob has gone, as it has if that sender is refused already. A blob without
+   * a sender is only reported, because a handler that throws would be retried for ever.
+   */
   async refuse(blobId: string, sender?: string): Promise<void> {
-    await this.#ask({ type: "RefuseSender", blob_id: blobId, sender_id: sender });
+    await this.#ask({ type: "RefuseSender", blob_id: blobId, sender_id: sender }).catch((error: WaystationError) => {
+      if (error.reason !== "anonymous") throw error;
+      this.report(error);
+    });
   }
 
   /**
@@ -75,7 +81,7 @@ export class RefusedSenders {
       if (answer?.type !== "refusal" || (answer.reason === "not_found" && !verdict)) return;
       this.#told.set(sender, told);
       this.#pausedUntil = Math.max(this.#pausedUntil, retryTime(answer));
-      if (answer.reason === "too_many_refused") this.report(relayError(answer.reason));
+      if (answer.reason === "too_many_refused" || answer.reason === "anonymous") this.report(relayError(answer.reason));
     });
   }
 
@@ -88,7 +94,11 @@ export class RefusedSenders {
       // Allowing a sender removes all its entries, so one that is refused too is left alone.
       if (!sender || !isMuted || entries.some((entry) => entry.sender === sender && !entry.isMuted)) continue;
       this.#told.set(sender, true);
-      if (!(await verdictOn(sender))) this.follow(sender, false);
+      try {
+        if (!(await verdictOn(sender))) this.follow(sender, false);
+      } catch (cause) {
+        this.report(new WaystationError("handler_failed", undefined, cause));
+      }
     }
   }
 

@@ -20,7 +20,10 @@ export interface Options {
   onMessage?: (message: Message) => unknown;
   /** Handles the messages of `sendAttachment`, by the same rules. Without this handler they stay at the relay. */
   onAttachment?: (message: AttachmentMessage) => unknown;
-  /** Handles blobs that cannot be opened, by the same rules. By default they are reported and dropped. */
+  /**
+   * Handles blobs that cannot be opened, by the same rules. By default they are reported and dropped, except for those
+   * on which `cipher` has thrown.
+   */
   onUnreadable?: (blob: Unreadable) => unknown;
   /** Asks recipients to confirm the messages that have no lifetime, and handles their receipts like messages. */
   onReceipt?: (receipt: Receipt) => unknown;
@@ -28,7 +31,7 @@ export interface Options {
   allowsReceipt?: (message: Message) => boolean | Promise<boolean>;
   /**
    * Is asked at the turn of each message, partial file and blob of a later format. Before anything is deleted, it is
-   * asked again once the whole backlog has been handled.
+   * asked again once the whole backlog has been handled. If it throws, it is retried like a handler.
    */
   isBlocked?: (sender: string) => Verdict | Promise<Verdict>;
   /** A handler that runs for longer holds back only its own sender from then on. The default is 2 seconds. */
@@ -204,6 +207,15 @@ export interface Sent {
   readonly url: string;
 }
 
+/** The result of `seal`: the parts of an HTTP post. */
+export interface Sealed {
+  /** The message's id, which is also the post's `Idempotency-Key`. */
+  id: string;
+  /** Follows the relay's URL. Its query keeps the blob for the recipient's key, and names the sender. */
+  path: string;
+  body: Uint8Array<ArrayBuffer>;
+}
+
 /** The result of `sendToMany` for one recipient. */
 export interface CopyResult {
   readonly to: string;
@@ -246,7 +258,10 @@ export interface CaughtUp {
 export interface Cipher {
   /** Is called once for each message, in the order of the sends to that recipient. */
   encrypt(to: string, plaintext: Uint8Array): Uint8Array | Promise<Uint8Array>;
-  /** Is not called for duplicates, nor when `onMessage` is retried. If it throws, the message is unreadable. */
+  /**
+   * Is not called for duplicates, nor when `onMessage` is retried. If it throws, the message goes to `onUnreadable`.
+   * Without that handler, it stays at the relay and is tried again.
+   */
   decrypt(from: string, ciphertext: Uint8Array): Uint8Array | Promise<Uint8Array>;
 }
 

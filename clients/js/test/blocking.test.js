@@ -68,6 +68,19 @@ test("a sender is not blocked while a message whose handler has failed may still
   assert.deepEqual(bob.lines, ["hello"]);
 });
 
+test("nothing is handled or deleted while the list of members cannot be read", async (t) => {
+  const [node, [identity, founder, stranger]] = [await startNode(t), identities(3)];
+  await leave(node, identity, [stranger, "spam"], [founder, "one"], [founder, "two"]);
+  let isBusy = true;
+  const isBlocked = async (sender) => (isBusy ? assert.fail("the database is busy") : sender !== founder.id);
+  const bob = startMember(t, node, identity, founder, { isBlocked });
+  assert.deepEqual(await bob.caughtUp(), { complete: false, reason: "handler_failed" });
+  assert.deepEqual([bob.lines, await countBlobs(node, identity)], [[], 3]);
+  isBusy = false;
+  await untilEmpty(node, identity);
+  assert.deepEqual(bob.lines, ["one", "two"]);
+});
+
 test("postponed messages that fill the inbox keep nothing out, and come again if their sender is let in", async (t) => {
   const [node, [identity, founder, carol, stranger]] = [await startNode(t, HIGH_RATE), identities(4)];
   const lines = numbers(30);

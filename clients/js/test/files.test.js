@@ -3,11 +3,12 @@ import { randomBytes } from "node:crypto";
 import { test } from "node:test";
 import { Identity, memoryStore } from "waystation-client";
 import { fileStore } from "waystation-client/node";
-import { DAY_MS } from "../dist/time.js";
+import { DAY_MS, deferred } from "../dist/time.js";
 import { newDirectory, startNode } from "./support/node.js";
 import { startProxy } from "./support/proxy.js";
+import { startScripted, WELCOME } from "./support/scripted.js";
 import { until } from "./support/until.js";
-import { chunkPoster, countBlobs, numbers, startUser, untilEmpty } from "./support/user.js";
+import { chunkPoster, countBlobs, numbers, startPair, startUser, untilEmpty } from "./support/user.js";
 
 const MB = 1_000_000;
 const SHARE_OF_3_MB = { RELAY_MAX_STORAGE_PER_USER: 6 * MB };
@@ -153,6 +154,52 @@ test("a file continues in smaller chunks at a node with a smaller frame limit", 
   const { url } = await alice.send(bob.id, file, { onProgress: ({ sent }) => sent > 0 && proxy.cut() });
   assert.equal(url, small.url);
   await assertReceived(bob, [file]);
+});
+
+for (const restarts of [false, true]) {
+  test(`a file whose first chunks die behind a balancer arrives${restarts ? " after a restart" : ""}`, async (t) => {
+    const [[first, second], identity, file] = [await startPair(t), Identity.generate(), randomBytes(3 * MB)];
+    const balancer = await startProxy(t, first, second);
+    const [device, died] = [{ identity: Identity.generate(), store: memoryStore() }, deferred()];
+    const alice = startUser(t, balancer, device);
+    function onProgress({ sent }) {
+      if (sent === 0 || balancer.up.gate) return;
+      balancer.up.gate = first.kill();
+      if (restarts) alice.close();
+      died.resolve();
+    }
+    const sending = alice.send(identity.id, file, { onProgress });
+    await died.promise;
+    if (restarts) await assert.rejects(sending, { reason: "closed" });
+    await (restarts ? startUser(t, second, device).send(identity.id, "next") : sending);
+    assert.ok(file.equals((await startUser(t, second, { identity }).received(1))[0].data));
+  });
+}
+
+test("a file that almost fills its share passes a line that breaks often, and changes nodes each time", async (t) => {
+  const [nodes, identity, file] = [await startPair(t, SHARE_OF_3_MB), Identity.generate(), randomBytes(2.9 * MB)];
+  const balancer = await startProxy(t, ...nodes);
+  const alice = startUser(t, balancer);
+  let chunks = 0;
+  await alice.send(identity.id, file, { onProgress: ({ sent }) => sent > 0 && ++chunks % 2 === 0 && balancer.cut() });
+  assert.ok(alice.reconnects.length >= 2);
+  await assertReceived(startUser(t, nodes[0], { identity }), [file]);
+  await untilEmpty(nodes[0], identity);
+});
+
+test("nodes that do not name their store are told apart by their URLs", async (t) => {
+  const offsets = [[], []];
+  const start = (seen) => startScripted(t, ({ id, type, socket, reply }) => {
+    if (type === "Handshake") return reply({ ...WELCOME, limits: { blob_bytes: 1169 } });
+    if (type === "Ping") return reply({ type: "Pong" });
+    // Each connection takes two chunks.
+    if ((socket.chunks = (socket.chunks ?? 0) + 1) > 2) return socket.close();
+    seen.push(Number(id.split("-")[2]));
+    reply({ type: "Acknowledgment", message_id: id, status: "Stored" });
+  });
+  const alice = startUser(t, await Promise.all(offsets.map(start)));
+  await alice.send(alice.id, randomBytes(4000));
+  assert.deepEqual(offsets, [[0, 1000, 2000, 3000], [0, 1000]]);
 });
 
 test("a restored file does not count twice against a share that it almost fills", async (t) => {

@@ -70,6 +70,11 @@ test("a blocked sender is muted until the application no longer blocks it, and i
   assert.deepEqual(entries.map(({ sender, isMuted }) => [sender, isMuted]), [[stranger.id, true]]);
   await blocking.close();
 
+  const unsure = startUser(t, node, { identity, isBlocked: () => assert.fail("the database is busy") });
+  await until(() => unsure.errors.includes("handler_failed"));
+  assert.equal((await unsure.refusedSenders()).length, 1);
+  await unsure.close();
+
   await stranger.send(identity.id, "quiet");
   const forgiving = startUser(t, node, { identity, isBlocked: () => false });
   assert.deepEqual(await forgiving.texts(1), ["quiet"]);

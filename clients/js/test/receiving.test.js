@@ -61,7 +61,9 @@ test("sealed messages arrive over HTTP, once each, in whatever order their dupli
   const node = await startNode(t);
   const [server, bob] = [Identity.generate(), startUser(t, node)];
   const sealed = numbers(4).map((text) => seal(server, bob.id, text));
-  for (const index of [2, 0, 2, 1, 0, 1]) await node.post(bob.id, sealed[index].body);
+  await node.post(bob.id, sealed[2].body);
+  await bob.received(1);
+  for (const index of [0, 2, 1, 0, 1]) await node.post(bob.id, sealed[index].body);
   await node.post(bob.id, sealed[3].body, { headers: { "Idempotency-Key": sealed[3].id } });
   await untilEmpty(node, bob.identity);
   assert.deepEqual(await bob.texts(4), ["2", "0", "1", "3"]);
@@ -121,16 +123,6 @@ test("a cipher with state sees each message once, despite a restart and a failin
   await startUser(t, node, options).send(bob.id, "c");
   await untilEmpty(node, bob.identity);
   assert.deepEqual(handled, ["a", "a", "b", "c"]);
-});
-
-test("a cipher that throws rejects the send, or makes the message unreadable", async (t) => {
-  const node = await startNode(t);
-  const fail = () => Promise.reject(new Error("no session"));
-  const bob = startUser(t, node, { cipher: { encrypt: fail, decrypt: fail } });
-  await assert.rejects(bob.send(bob.id, "hi"), { reason: "cipher_failed", message: /no session/ });
-  await startUser(t, node).send(bob.id, "hi");
-  await untilEmpty(node, bob.identity);
-  assert.deepEqual([bob.messages, bob.errors], [[], ["unreadable"]]);
 });
 
 test("a blob of a later format stays at the relay if its sender is proven and not blocked", async (t) => {

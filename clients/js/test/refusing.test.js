@@ -3,11 +3,11 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { test } from "node:test";
-import { Identity } from "waystation-client";
+import { Identity, seal } from "waystation-client";
 import { startNode } from "./support/node.js";
 import { ADMISSION, sign } from "./support/tokens.js";
 import { until } from "./support/until.js";
-import { countBlobs, numbers, startUser, untilEmpty } from "./support/user.js";
+import { countBlobs, leave, numbers, startUser, untilEmpty } from "./support/user.js";
 
 test("a refused subject is answered as usual, and reaches the mailbox with no key until it is allowed", async (t) => {
   const [node, identity] = [await startNode(t, ADMISSION), Identity.generate()];
@@ -40,6 +40,28 @@ test("junk that claims a contact's id and a later format is refused, and the con
   await post();
   await alice.send(identity.id, "hi");
   assert.deepEqual([await countBlobs(node, identity), bob.errors], [1, []]);
+});
+
+test("refusing a server that posts spares the other servers at its address", async (t) => {
+  const [node, [identity, shop, bank]] = [await startNode(t), numbers(3).map(() => Identity.generate())];
+  await leave(node, identity, [shop, "advert"]);
+  const bob = startUser(t, node, { identity, isBlocked: (sender) => sender === shop.id && "refuse" });
+  await untilEmpty(node, identity);
+  assert.equal((await bob.refusedSenders()).length, 1);
+  await bob.close();
+  await leave(node, identity, [shop, "advert"], [bank, "statement"]);
+  const later = startUser(t, node, { identity });
+  await later.caughtUp();
+  assert.deepEqual(await later.texts(1), ["statement"]);
+});
+
+test("a post that names no sender is deleted, and the refusal of nobody is reported", async (t) => {
+  const [node, identity] = [await startNode(t), Identity.generate()];
+  await node.post(identity.id, "junk");
+  await node.post(identity.id, seal(Identity.generate(), identity.id, "advert").body);
+  const bob = startUser(t, node, { identity, onUnreadable: (blob) => blob.refuse(), isBlocked: () => "refuse" });
+  await untilEmpty(node, identity);
+  assert.deepEqual([await bob.refusedSenders(), bob.errors], [[], ["anonymous", "anonymous"]]);
 });
 
 test("a flood of new keys is deleted, but causes only ten refusals a minute", async (t) => {

@@ -1,8 +1,10 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { test } from "node:test";
+import { Identity, seal } from "waystation-client";
 import WebSocket from "ws";
 import { decodeFrame } from "../dist/frame.js";
+import { firstHandshake, response } from "../dist/relay/handshake.js";
 import { encodeRequest } from "../dist/relay/protocol.js";
 import { DAY_MS } from "../dist/time.js";
 import { startNode } from "./support/node.js";
@@ -12,15 +14,47 @@ import { startUser } from "./support/user.js";
 
 /** Connects without the library. `heard` has the reason, status or type of each frame. */
 async function startPlain(t, node) {
-  const [socket, heard] = [new WebSocket(node.url), []];
+  const [socket, heard, challenges] = [new WebSocket(node.url), [], []];
   t.after(() => socket.terminate());
   socket.on("message", (frame) => {
-    const { reason, status, type } = decodeFrame(frame).header.payload;
+    const { reason, status, type, challenge } = decodeFrame(frame).header.payload;
+    if (challenge) challenges.push(challenge);
     heard.push(reason ?? status ?? type);
   });
   await once(socket, "open");
-  return { heard, send: (payload) => socket.send(encodeRequest("m", payload)) };
+  return { heard, challenges, send: (payload) => socket.send(encodeRequest("m", payload)) };
 }
+
+const WAYS_TO_WRITE = {
+  sent: (t, node, to) => startUser(t, node).send(to, "first"),
+  "sent to many": (t, node, to) => startUser(t, node).sendToMany([Identity.generate().id, to], "first"),
+  posted: (t, node, to) => node.postSealed(seal(Identity.generate(), to.toUpperCase(), "first")),
+};
+
+for (const [way, write] of Object.entries(WAYS_TO_WRITE)) {
+  test(`a message that is ${way} before its recipient's first visit reaches only that key`, async (t) => {
+    const [node, identity] = [await startNode(t), Identity.generate()];
+    await write(t, node, identity.id);
+    const stranger = await startPlain(t, node);
+    stranger.send({ type: "Handshake", client_id: identity.id, features: ["answers"] });
+    await until(() => stranger.heard.some((word) => word !== "HandshakeAck"));
+    assert.ok(!stranger.heard.includes("EncryptedUpdate"));
+    assert.deepEqual(await startUser(t, node, { identity }).texts(1), ["first"]);
+  });
+}
+
+test("a send to an id that is somebody's routing token rejects, until the id's key has connected", async (t) => {
+  const [node, identity, other] = [await startNode(t), Identity.generate(), Identity.generate()];
+  const [alice, stranger] = [startUser(t, node), await startPlain(t, node)];
+  stranger.send(firstHandshake(other, { routing_token: identity.id }));
+  stranger.send(response(other, await until(() => stranger.challenges[0]), { routing_token: identity.id }));
+  await until(() => stranger.heard.includes("CaughtUp"));
+  await assert.rejects(alice.send(identity.id, "refused"), { reason: "not_a_key" });
+  const bob = startUser(t, node, { identity });
+  await bob.caughtUp();
+  await alice.send(identity.id, "stored");
+  assert.deepEqual(await bob.texts(1), ["stored"]);
+});
 
 test("a server gets no proof for the future, and none that a node would accept now", async (t) => {
   const [node, proofs] = [await startNode(t), []];

@@ -1,6 +1,7 @@
 /** Collects the chunks of one message, which may come in any order, twice, and cut in different ways. */
 
 import { isWithdrawal, type ReceivedChunk } from "../blob.js";
+import { messageId } from "../numbering.js";
 import { covers, type Ranges, withRange } from "./ranges.js";
 
 export interface Piece {
@@ -17,8 +18,11 @@ export interface Piece {
 export class Assembly {
   /** Duplicates are kept too, because the acknowledgment of one copy would delete all of them. */
   readonly pieces = new Map<string, Piece>();
-  /** A message is `left` if its attachment could not be downloaded. It then waits for the next client. */
-  status: "partial" | "complete" | "dropped" | "left" = "partial";
+  /**
+   * A message is `left` if its attachment could not be downloaded. It then waits for the next client. It is
+   * `undecrypted` once the application's cipher has thrown for it.
+   */
+  status: "partial" | "complete" | "dropped" | "left" | "undecrypted" = "partial";
   /** Whether `isBlocked` is about to be asked for this partial file. */
   isBeingJudged = false;
   lastReceivedAt = 0;
@@ -27,6 +31,14 @@ export class Assembly {
   #covered: Ranges = [];
 
   constructor(public first: ReceivedChunk) {}
+
+  get key(): string {
+    return keyOf(this.first);
+  }
+
+  get hasSpooled(): boolean {
+    return [...this.pieces.values()].some(({ isSpooled }) => isSpooled);
+  }
 
   /** The id of one of its blobs that the relay still has. */
   get waitingBlob(): string | undefined {
@@ -50,4 +62,9 @@ export class Assembly {
     for (const { chunk } of this.pieces.values()) data.set(chunk.data, chunk.offset);
     return data;
   }
+}
+
+/** The key includes the total, so all chunks of an assembly agree on it. */
+export function keyOf(chunk: ReceivedChunk): string {
+  return `${chunk.from}.${messageId(chunk)}.${chunk.total}`;
 }

@@ -7,10 +7,10 @@ import type { Records } from "../stores/records.js";
 import { covers, type Ranges, withRange } from "./ranges.js";
 
 const PREFIX = "handled.";
-const MAX_STREAMS = 10_000;
+export const MAX_STREAMS = 10_000;
 const MAX_RANGES = 128;
 
-type Origin = Position & { from: string };
+export type Origin = Position & { from: string };
 
 interface Header {
   ranges: Ranges;
@@ -37,6 +37,11 @@ export class Handled {
     return covers(this.#streams.get(keyOf(message)) ?? [], message.sequence, message.sequence + 1);
   }
 
+  /** Returns the number after the highest one that is handled in the message's stream. */
+  nextOf(message: Origin): number | undefined {
+    return this.#streams.get(keyOf(message))?.at(-1)?.[1];
+  }
+
   /** Runs `handle` unless the message is handled already, here or in another tab. It gets `Message.missing`. */
   once(message: Origin, handle: (missing: number) => Promise<void>): Promise<void> {
     return this.records.lock(message.from, async () => {
@@ -51,7 +56,7 @@ export class Handled {
   }
 
   #missingBefore(message: Origin): number {
-    const next = this.#streams.get(keyOf(message))?.at(-1)?.[1];
+    const next = this.nextOf(message);
     if (next !== undefined) return Math.max(0, message.sequence - next);
     // Without a store, an earlier client may have handled the beginning of the stream.
     return this.records.isPersistent ? countEarlier(message) : 0;

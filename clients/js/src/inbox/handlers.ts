@@ -30,6 +30,12 @@ export class FileLeft extends WaystationError {
   running?: Promise<unknown>;
 }
 
+/** Is thrown for a message that the application's cipher has failed on; see undecrypted.ts. */
+export class NotDecrypted extends WaystationError {}
+
+/** Handles a complete assembly, and is run again if it throws. It gets `Message.missing`. */
+export type Job = (missing: number) => Promise<void>;
+
 export class Handlers {
   constructor(
     private readonly options: Options,
@@ -41,8 +47,7 @@ export class Handlers {
     private readonly report: Report,
   ) {}
 
-  /** Returns the job that handles a complete assembly, and that is run again if it throws. */
-  jobFor(assembly: Assembly): (missing: number) => Promise<void> {
+  jobFor(assembly: Assembly): Job {
     const { from, isReceipt } = assembly.first;
     const timed = <T>(handler: () => T) => this.dispatcher.timed(from, handler);
     if (isReceipt) {
@@ -114,9 +119,9 @@ export class Handlers {
 
   async #decrypt(assembly: Assembly, missing: number): Promise<Decrypted | undefined> {
     const [{ from, sequence, isPointer }, { cipher }] = [assembly.first, this.options];
-    const [saved] = isPointer && cipher ? await this.records.list(keyOf(assembly)) : [];
+    const [saved] = isPointer && cipher ? await this.records.read(keyOf(assembly)) : [];
     let data = assembly.join();
-    let plaintext: Uint8Array<ArrayBuffer>;
+    let plaintext: Uint8Array<ArrayBuffer> | undefined;
     let file: Opened | undefined;
     try {
       const clear = data.subarray(0, isPointer ? ID_BYTES : 0);
@@ -125,6 +130,9 @@ export class Handlers {
       if (isPointer) file = this.attachments.open(from, concatBytes(clear, plaintext));
       data = file?.data ?? plaintext;
     } catch (cause) {
+      if (!plaintext && !this.options.onUnreadable) {
+        throw new NotDecrypted("cipher_failed", `a message from ${from} stays at the relay: ${String(cause)}`, cause);
+      }
       await this.unreadable({ claimedSender: from, data, cause }, assembly.waitingBlob, from);
       return undefined;
     }

@@ -12,12 +12,14 @@ import type { Records } from "../stores/records.js";
 import { backoff, DAY_MS, type Timer } from "../time.js";
 import type { CaughtUp, Options } from "../types.js";
 import { Acknowledgments, MAX_HELD } from "./acknowledgments.js";
-import { Assembly, type Piece } from "./assembly.js";
+import { Assembly, keyOf, type Piece } from "./assembly.js";
 import { Dispatcher } from "./dispatcher.js";
 import { Handled } from "./handled.js";
-import { FileLeft, Handlers, UNKNOWN_SENDER } from "./handlers.js";
+import { FileLeft, Handlers, type Job, NotDecrypted, UNKNOWN_SENDER } from "./handlers.js";
 import { Receipts } from "./receipts.js";
+import { ReorderBuffer } from "./reorder.js";
 import { fillsShare, Spool } from "./spool.js";
+import { Undecrypted } from "./undecrypted.js";
 import { Verdicts } from "./verdicts.js";
 
 /** Each blob counts this much beyond its contents, which also bounds their number. */
@@ -57,10 +59,12 @@ export class Inbox {
   /** Postponed senders whose blobs take no room, because the inbox was full. */
   readonly #evicted = new Set<string>();
   readonly #acks = new Acknowledgments();
+  readonly #undecrypted = new Undecrypted();
   readonly #handlers: Handlers;
   readonly #receipts: Receipts;
   readonly #handled: Handled;
   readonly #spool: Spool;
+  readonly #reorder: ReorderBuffer;
   readonly #dispatcher: Dispatcher;
   readonly #verdicts: Verdicts;
   #session?: Session;
@@ -70,7 +74,7 @@ export class Inbox {
   #isStopped = false;
 
   constructor(
-    private readonly options: Options & { maxInboxBytes: number; stallTimeoutMs: number },
+    private readonly options: Options & { maxInboxBytes: number; stallTimeoutMs: number; answerTimeoutMs: number },
     private readonly records: Records,
     private readonly replies: Replies,
     private readonly refused: RefusedSenders,
@@ -82,9 +86,11 @@ export class Inbox {
     this.#handlers = new Handlers(options, this.#dispatcher, records, this.#receipts, refused, attachments, report);
     this.#handled = new Handled(records, report);
     this.#spool = new Spool(records, options.maxInboxBytes * SPOOL_SHARE, this.#acks);
+    const relay = { isConnected: () => this.#session !== undefined, search: () => this.#search() };
+    this.#reorder = new ReorderBuffer(options, this.#handled, relay);
     const handled = async () => (await this.#unhandled()) ?? (this.#kept.size > 0 ? "later_format" : undefined);
     const backlog = { delivered: () => this.#catchUp(), handled };
-    this.#verdicts = new Verdicts(options, this.#dispatcher, backlog, refused, report);
+    this.#verdicts = new Verdicts(options, this.#dispatcher, backlog, refused);
   }
 
   async restore(): Promise<void> {
@@ -110,6 +116,8 @@ export class Inbox {
   }
 
   pause(): void {
+    // Unless the connection has ended to fetch what found no room, the next one gives these messages another chance.
+    if (this.#session && this.#session.missedBytes === undefined) this.#undecrypted.evicted.clear();
     this.#session = undefined;
     clearTimeout(this.#timer);
   }
@@ -118,6 +126,7 @@ export class Inbox {
   async stop(): Promise<void> {
     this.#isStopped = true;
     clearTimeout(this.#timer);
+    this.#reorder.stop();
     await Promise.all([this.#dispatcher.stop(), this.#spool.settled()]);
     this.#receipts.flush();
   }
@@ -135,14 +144,15 @@ export class Inbox {
       const { from } = cause;
       return this.#leave(from, delivery, this.#keep.bind(this, session, delivery.id, `one is from ${from}`));
     }
+    if (!session.backlog) this.#reorder.extend(chunk);
     const known = this.#assemblies.get(keyOf(chunk))?.pieces.get(delivery.id);
-    if (known?.isSpooled || this.#handled.has(chunk)) {
-      this.#acks.send(delivery.id, chunk.data.length);
-    } else if (!known && this.#isTooLarge(session, chunk.total)) {
+    if (known?.isSpooled || this.#handled.has(chunk)) return this.#acks.send(delivery.id, chunk.data.length);
+    if (known || this.#undecrypted.evicted.has(keyOf(chunk))) return;
+    if (this.#isTooLarge(session, chunk.total)) {
       this.#leave(chunk.from, delivery, this.#skip.bind(this, session, chunk.total));
-    } else if (!known && this.#evicted.has(chunk.from)) {
+    } else if (this.#evicted.has(chunk.from)) {
       this.#forgo(delivery.id, chunk);
-    } else if (!known && this.#admits(session, chunk.data.length)) {
+    } else if (this.#admits(session, chunk.data.length)) {
       const piece = { blobId: delivery.id, chunk, receivedAt: Date.now(), arrival: this.#arrivals++, isSpooled: false };
       const file = this.#add(piece);
       if (file.status === "partial") this.#receivePart(file, piece);
@@ -154,6 +164,7 @@ export class Inbox {
     const session = this.#session;
     if (!session || session.backlog) return;
     session.backlog = backlog;
+    this.#reorder.flush();
     this.#sweepLater(session, 0);
     await this.refresh();
     if (!this.options.isBlocked) return;
@@ -168,9 +179,20 @@ export class Inbox {
 
   async #unhandled(): Promise<Reason | undefined> {
     const session = this.#session;
+    await this.#reorder.drained();
     if (!(await this.#dispatcher.drained())) return "handler_failed";
     if (session?.hasSkipped || session?.missedBytes !== undefined) return "inbox_full";
-    return [...this.#assemblies.values()].some(({ status }) => status === "left") ? "handler_failed" : undefined;
+    if ([...this.#assemblies.values()].some(({ status }) => status === "left")) return "handler_failed";
+    const { evicted, senders } = this.#undecrypted;
+    return evicted.size > 0 || senders.some((from) => !this.#verdicts.isPostponed(from)) ? "cipher_failed" : undefined;
+  }
+
+  /** Resolves with whether the relay has answered. A full inbox counts too, since only the held messages make room. */
+  async #search(): Promise<boolean> {
+    const session = this.#session;
+    if (!session?.backlog) return false;
+    const reason = await this.#catchUp();
+    return session === this.#session && reason !== "rate_limited";
   }
 
   async #catchUp(): Promise<Reason | undefined> {
@@ -231,23 +253,36 @@ export class Inbox {
   }
 
   #dispatch(assembly: Assembly): void {
+    if (this.#isStopped) return;
     const session = this.#session;
     const job = assembly.status === "complete" ? this.#handlers.jobFor(assembly) : undefined;
-    this.#verdicts.inTurn(assembly.first.from, () => assembly.waitingBlob, async (isBlocked) => {
+    const { from, stream, sequence } = assembly.first;
+    const work = async (isBlocked: boolean): Promise<void> => {
+      // If the cipher has recovered, this message need not pass the earlier ones.
+      await this.#retry(from, "leading", isBlocked);
       if (assembly.pieces.size === 0) return;
       if (isBlocked) {
-        await this.#handlers.decline(assembly);
-        await this.#release(assembly);
+        await this.#drop(assembly);
       } else if (session && assembly.first.isPointer && !this.options.onAttachment) {
-        const detail = `an attachment from ${assembly.first.from} needs the option onAttachment`;
+        const detail = `an attachment from ${from} needs the option onAttachment`;
         for (const { blobId } of this.#remove(assembly)) this.#keep(session, blobId, detail);
       } else {
         await this.#handle(assembly, job);
       }
-    });
+    };
+    this.#reorder.add({ from, stream, sequence }, () => this.#verdicts.inTurn(from, () => assembly.waitingBlob, work));
   }
 
-  async #handle(assembly: Assembly, job?: (missing: number) => Promise<void>): Promise<void> {
+  #retry(from: string, scope: "all" | "leading", isBlocked: boolean): Promise<void> {
+    return this.#undecrypted.retry(from, scope, (one, job) => (isBlocked ? this.#drop(one) : this.#handle(one, job)));
+  }
+
+  async #drop(assembly: Assembly): Promise<void> {
+    await this.#handlers.decline(assembly);
+    await this.#release(assembly);
+  }
+
+  async #handle(assembly: Assembly, job?: Job): Promise<void> {
     try {
       await this.#handled.once(assembly.first, async (missing) => {
         // The client may have been closed while another tab held the lock.
@@ -256,7 +291,13 @@ export class Inbox {
       });
       await this.#release(assembly);
     } catch (cause) {
+      if (cause instanceof NotDecrypted && job) {
+        if (assembly.status !== "undecrypted") this.report(cause);
+        assembly.status = "undecrypted";
+        return this.#undecrypted.add(assembly, job);
+      }
       if (!(cause instanceof FileLeft)) throw cause;
+      this.#undecrypted.delete(assembly);
       assembly.status = "left";
       this.report(cause);
       cause.running?.then(() => this.#handle(assembly)).catch((error: unknown) => {
@@ -293,8 +334,8 @@ export class Inbox {
    */
   #evictPostponed(): void {
     for (const assembly of this.#assemblies.values()) {
-      const { first, pieces } = assembly;
-      if (!this.#verdicts.isPostponed(first.from) || [...pieces.values()].some(({ isSpooled }) => isSpooled)) continue;
+      const { first } = assembly;
+      if (!this.#verdicts.isPostponed(first.from) || assembly.hasSpooled) continue;
       this.#evicted.add(first.from);
       // The sender's queued jobs still refer to the assembly.
       Object.assign(assembly, { status: "dropped", first: { ...first, data: new Uint8Array() } });
@@ -317,7 +358,8 @@ export class Inbox {
   #remove(assembly: Assembly): Piece[] {
     const pieces = [...assembly.pieces.values()];
     assembly.pieces.clear();
-    this.#assemblies.delete(keyOf(assembly.first));
+    this.#assemblies.delete(assembly.key);
+    this.#undecrypted.delete(assembly);
     for (const { chunk } of pieces) this.#bytes -= chunk.data.length + ENTRY_BYTES;
     return pieces;
   }
@@ -379,10 +421,15 @@ export class Inbox {
       await this.#dispatcher.drained();
       if (this.#isStopped) return;
       this.#evictPostponed();
+      for (const message of this.#undecrypted.evict()) this.#remove(message);
       // The relay has no flow control for deliveries, and repeats a blob only on a new connection.
       if (this.#hasRoom(session.missedBytes)) return session.connection.end(new WaystationError("inbox_full"));
     }
+    void this.#reorder.search();
     this.#verdicts.poll();
+    for (const from of this.#undecrypted.takeDue()) {
+      this.#verdicts.inTurn(from, () => this.#undecrypted.blobOf(from), this.#retry.bind(this, from, "all"));
+    }
     const mayExpire = this.records.isPersistent && session.backlog?.complete && session.missedBytes === undefined;
     for (const file of this.#partialFiles()) {
       await this.#searchSpool(file);
@@ -408,7 +455,9 @@ export class Inbox {
 
   /** Spools the messages that have stalled. Without a persistent store, it can only report a full mailbox. */
   async #relieve(messages: Assembly[], { limits }: Session, reason: Reason): Promise<void> {
-    const stalled = messages.filter(({ first, lastReceivedAt }) => {
+    const stalled = messages.filter(({ first, status, lastReceivedAt }) => {
+      // Nothing expires in the store, and these may never decrypt.
+      if (status === "undecrypted") return false;
       return Date.now() - lastReceivedAt >= STALLED_MS && !this.#verdicts.isPostponed(first.from);
     });
     if (this.records.isPersistent) {
@@ -421,9 +470,4 @@ export class Inbox {
   #partialFiles(): Assembly[] {
     return [...this.#assemblies.values()].filter(({ status }) => status === "partial");
   }
-}
-
-/** The key includes the total, so all chunks of an assembly agree on it. */
-function keyOf(chunk: ReceivedChunk): string {
-  return `${chunk.from}.${messageId(chunk)}.${chunk.total}`;
 }

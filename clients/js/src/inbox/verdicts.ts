@@ -7,7 +7,7 @@
  * that `isBlocked` gives after that counts.
  */
 
-import { type Reason, type Report, WaystationError } from "../errors.js";
+import type { Reason } from "../errors.js";
 import type { RefusedSenders } from "../refused-senders.js";
 import { backoff } from "../time.js";
 import type { Options, Verdict } from "../types.js";
@@ -39,22 +39,19 @@ export class Verdicts {
     private readonly dispatcher: Dispatcher,
     private readonly backlog: Backlog,
     private readonly refused: RefusedSenders,
-    private readonly report: Report,
   ) {}
 
   isPostponed(sender: string): boolean {
     return this.#postponed.has(sender);
   }
 
-  /** A blocked sender's blobs are deleted, so no other value counts than the two that say so. */
+  /**
+   * A blocked sender's blobs are deleted, so no other value counts than the two that say so. An exception is no
+   * verdict, and is passed on.
+   */
   async ask(sender: string): Promise<Verdict> {
-    try {
-      const verdict = await this.options.isBlocked?.(sender);
-      return verdict === "refuse" ? verdict : verdict === true;
-    } catch (cause) {
-      this.report(new WaystationError("handler_failed", undefined, cause));
-      return false;
-    }
+    const verdict = await this.options.isBlocked?.(sender);
+    return verdict === "refuse" ? verdict : verdict === true;
   }
 
   /** Runs `work` with the verdict that stands. `blobId` names one of the sender's blobs, in case it is refused. */

@@ -62,6 +62,7 @@ export class Scheduler {
 
   resume(connection: Connection, limits: Limits): void {
     this.#session = { connection, limits, pacer: new Pacer(limits.messagesPerMinute), windowBytes: MAX_CHUNK_BYTES };
+    for (const { transfers } of this.#queues.values()) for (const each of transfers) each.continueAt(connection.store);
     this.run();
   }
 
@@ -236,7 +237,7 @@ export class Scheduler {
     delete queue.obstacles[lane];
     if (isWithdrawal(chunk)) this.#remove(transfer);
     if (transfer.isWithdrawn) return;
-    transfer.advance(chunk);
+    transfer.advance(chunk, session.connection.store);
     transfer.events.progressed();
     if (transfer.sent < transfer.total) return;
     this.#remove(transfer);

@@ -2,10 +2,14 @@
 
 import { BLOB_OVERHEAD, type Chunk, MAX_MESSAGE_BYTES, SHARING_OVERHEAD } from "../blob.js";
 import { WaystationError } from "../errors.js";
+import { Lru } from "../lru.js";
 import type { Position } from "../numbering.js";
 import { NEGLIGIBLE_BYTES } from "../relay/connection.js";
 import { type Limits, QUOTA_OVERHEAD } from "../relay/protocol.js";
 import { DAY_MS } from "../time.js";
+
+/** A balancer may lead to each of a cluster's stores in turn. */
+const MAX_STORES = 256;
 
 /** How a message is to be sent. Times are milliseconds since 1970, so that they outlive a restart. */
 export interface Terms {
@@ -43,12 +47,14 @@ export class Transfer {
   isPartlySent = false;
   /** Whether the last chunk is in flight. */
   isDispatched = false;
-  /** The bytes that are stored. */
+  /** The bytes that are in the store of the current connection. */
   sent = 0;
   /** The start of the first chunk that is not in flight. */
   offset = 0;
   #withdrawnBytes?: number;
   #advancedAt = Date.now();
+  /** The bytes that each store has confirmed of an unfinished message. */
+  #sentTo?: Lru<number>;
 
   constructor(
     readonly to: string,
@@ -94,15 +100,26 @@ export class Transfer {
     return Math.min(data.length - this.offset, chunkBytesOf(terms, limits)) + overhead;
   }
 
-  advance(chunk: Chunk): void {
+  advance(chunk: Chunk, store: string): void {
     this.sent = chunk.offset + chunk.data.length;
     this.#advancedAt = Date.now();
+    if (this.sent < this.total) (this.#sentTo ??= new Lru(MAX_STORES)).set(store, this.sent);
+  }
+
+  /**
+   * Goes on after the chunks that this store has. Those in other stores do not count, since they may have died with
+   * their node. They are remembered, though, or a line that breaks often and leads to another node each time would
+   * never get a file through.
+   */
+  continueAt(store: string): void {
+    this.sent = this.#sentTo?.get(store) ?? 0;
+    this.rewind();
   }
 
   /** Goes back to the first chunk that is not stored. */
   rewind(): void {
     // The recipient does not keep the beginning of a file for ever.
-    if (Date.now() - this.#advancedAt > DAY_MS) this.sent = 0;
+    if (Date.now() - this.#advancedAt > DAY_MS) [this.sent, this.#sentTo] = [0, undefined];
     this.offset = this.sent;
     this.isDispatched = false;
   }

@@ -54,6 +54,7 @@ export class Connection {
   #largestBytes = NEGLIGIBLE_BYTES;
   #bytesRead = 0;
   #caughtUp?: Deferred<CaughtUp>;
+  #lastCatchUp = Promise.resolve<CaughtUp>({ complete: false });
 
   constructor(
     readonly url: string,
@@ -80,6 +81,11 @@ export class Connection {
     return this.#phase === "ended";
   }
 
+  /** Names the store that takes this connection's blobs. If the node does not, its URL is all that is known. */
+  get store(): string {
+    return this.offer.storeId ?? this.url;
+  }
+
   /** Stores blobs with these ids. Resolves with their answers, of which the last are missing if the connection ends. */
   put(ids: string[], payload: object, data: Uint8Array): Promise<Answer[]> {
     return this.#request(ids.length === 1 ? ids[0]! : this.#newId(), ids, payload, data);
@@ -90,12 +96,14 @@ export class Connection {
     return this.ask({ type: "Ping" });
   }
 
-  /** Resolves when the node has delivered all that the relay has stored so far. Only one call may run at a time. */
-  async catchUp(): Promise<CaughtUp> {
-    const { promise } = (this.#caughtUp = deferred());
-    const answer = await this.ask({ type: "CatchUp" });
-    if (answer?.type === "success") return promise;
-    return { complete: false, reason: answer ? relayError(answer.reason).reason : "disconnected" };
+  /** Resolves when the node has delivered all that the relay has stored so far. Calls run one at a time. */
+  catchUp(): Promise<CaughtUp> {
+    return (this.#lastCatchUp = this.#lastCatchUp.then(async () => {
+      const { promise } = (this.#caughtUp = deferred());
+      const answer = await this.ask({ type: "CatchUp" });
+      if (answer?.type === "success") return promise;
+      return { complete: false, reason: answer ? relayError(answer.reason).reason : "disconnected" };
+    }));
   }
 
   /** Resolves with `undefined` if the connection ends first. `bytes` is the size of the contents that go or come. */

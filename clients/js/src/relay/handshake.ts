@@ -31,9 +31,12 @@ export function response(identity: Identity, challenge: string, preferences: Pre
   return handshake(identity, signed, preferences);
 }
 
-/** Suffices where libp2p has proven the key. No challenge follows it. */
+/**
+ * Suffices where libp2p has proven the key. No challenge follows it. With `to_keys`, the relay keeps each blob for the
+ * recipient's key, even if that key has never connected.
+ */
 export function unsigned(identity: Identity, preferences: Preferences): object {
-  return { type: "Handshake", features: FEATURES, client_id: identity.id, ...preferences };
+  return { type: "Handshake", features: FEATURES, client_id: identity.id, to_keys: true, ...preferences };
 }
 
 function handshake(identity: Identity, signed: Uint8Array, preferences: Preferences): object {

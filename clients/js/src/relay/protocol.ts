@@ -29,6 +29,8 @@ export interface Limits {
 /** The optional parts of a node's handshake. */
 export interface Offer {
   serverTimeMs?: number;
+  /** Is the same at all nodes that write to one store. Nodes of 0.5.0 do not name theirs. */
+  storeId?: string;
   /** Whether a token has admitted the connection. Only then does the node take a new one. */
   takesTokens?: boolean;
   /** The size of the largest attachment. */
@@ -127,6 +129,7 @@ function parseHandshake(payload: Record<string, unknown>): Incoming {
     limits: parseLimits(members(payload.limits)),
     offer: {
       serverTimeMs: count(payload.server_time_ms),
+      storeId: text(payload.store_id) || undefined,
       takesTokens: offered.includes("token"),
       attachmentBytes: count(members(payload.limits).attachment_bytes),
       hasPush: offered.includes("push"),

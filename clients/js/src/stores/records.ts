@@ -6,6 +6,12 @@ import type { Store } from "../types.js";
 
 const STORE_TIMEOUT_MS = 60_000;
 
+interface Saved<Header> {
+  key: string;
+  header: Header;
+  data: Uint8Array;
+}
+
 /**
  * One identity's records in the application's store. Without a store, nothing is kept.
  *
@@ -30,8 +36,13 @@ export class Records {
   }
 
   /** Returns the records that can be read, and reports any failure. */
-  async list<Header>(prefix: string): Promise<{ key: string; header: Header; data: Uint8Array }[]> {
-    const entries = await this.#use((store) => store.list(this.#prefix + prefix)).catch(this.report);
+  async list<Header>(prefix: string): Promise<Saved<Header>[]> {
+    return (await this.read<Header>(prefix).catch(this.report)) ?? [];
+  }
+
+  /** Like `list`, for a caller that must not take a failure for "none". Rejects with `store_failed`. */
+  async read<Header>(prefix: string): Promise<Saved<Header>[]> {
+    const entries = await this.#use((store) => store.list(this.#prefix + prefix));
     return (entries ?? []).flatMap(([fullKey, value]) => {
       const key = fullKey.slice(this.#prefix.length);
       try {

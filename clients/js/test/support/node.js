@@ -39,13 +39,16 @@ export async function startNode(t, settings = {}, binary = process.env.BINARY) {
     return /public=127\.0\.0\.1:(\d+) (?:tls=127\.0\.0\.1:(\d+) )?.*gossip=(\S+) /.exec(log);
   });
 
-  async function post(to, body, { query = "", headers } = {}) {
-    const url = `http://127.0.0.1:${port}/v1/mailboxes/${to}${query}`;
-    const response = await fetch(url, { method: "POST", body, headers });
+  async function postSealed({ path, body }, headers) {
+    const response = await fetch(`http://127.0.0.1:${port}${path}`, { method: "POST", body, headers });
     assert.equal(response.status, 201, await response.text());
+  }
+  function post(to, body, { query = "", headers } = {}) {
+    return postSealed({ path: `/v1/mailboxes/${to}${query}`, body }, headers);
   }
   const multiaddr = () => until(() => /^relay address: (\S+)\n/m.exec(printed)?.[1]);
   const output = () => printed + log;
   const url = `ws://127.0.0.1:${port}`;
-  return { url, port: Number(port), tlsPort: Number(tlsPort), gossip, multiaddr, output, signal, kill, ended, post };
+  const ports = { port: Number(port), tlsPort: Number(tlsPort) };
+  return { url, ...ports, gossip, multiaddr, output, signal, kill, ended, post, postSealed };
 }

@@ -4,10 +4,12 @@ import { setTimeout as pause } from "node:timers/promises";
 
 /**
  * Starts a TCP proxy to a node. Each direction, `up` to the node and `down`, counts its `bytes`, is slowed to
- * `bytesPerMs`, and loses everything while `drops` is set. A connection breaks after `lifeBytes`.
+ * `bytesPerMs`, waits for the promise `gate`, and loses everything while `drops` is set. A connection breaks after
+ * `lifeBytes`. Given several nodes, the proxy is a balancer that takes them in turn.
  */
-export async function startProxy(t, node) {
+export async function startProxy(t, ...nodes) {
   const sockets = new Set();
+  let connections = 0;
   const proxy = { up: { bytes: 0 }, down: { bytes: 0 }, cut: () => sockets.forEach((socket) => socket.destroy()) };
 
   function forward(from, to, direction) {
@@ -19,6 +21,7 @@ export async function startProxy(t, node) {
       direction.bytes += data.length;
       if (from.bytesRead > direction.lifeBytes) return void from.destroy();
       from.pause();
+      if (direction.gate) await direction.gate;
       if (direction.bytesPerMs) await pause(data.length / direction.bytesPerMs);
       if (!direction.drops) to.write(data);
       from.resume();
@@ -26,7 +29,7 @@ export async function startProxy(t, node) {
   }
 
   const server = createServer((client) => {
-    const upstream = connect(node.port, "127.0.0.1");
+    const upstream = connect(nodes[connections++ % nodes.length].port, "127.0.0.1");
     forward(client, upstream, proxy.up);
     forward(upstream, client, proxy.down);
   });

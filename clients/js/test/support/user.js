@@ -31,10 +31,14 @@ export function startReader(t, nodes, options) {
   return user;
 }
 
-/** Starts two nodes, and resolves when a client at either gets a complete backlog that has a blob of the other. */
+/** Starts two nodes of one cluster. */
 export async function startPair(t, settings = {}) {
   const first = await startNode(t, settings);
-  const nodes = [first, await startNode(t, { ...settings, RELAY_CLUSTER_SEEDS: first.gossip })];
+  return untilMet([first, await startNode(t, { ...settings, RELAY_CLUSTER_SEEDS: first.gossip })]);
+}
+
+/** Resolves with two nodes when a client at either gets a complete backlog that has a blob of the other. */
+export async function untilMet(nodes) {
   for (const [from, to] of [nodes, nodes.toReversed()]) {
     const identity = current.Identity.generate();
     await leave(from, identity, [identity, "The nodes know each other."]);
@@ -50,7 +54,7 @@ export async function startPair(t, settings = {}) {
 
 /** Leaves messages for an absent device, in this order. Each is a sender and a text. */
 export async function leave(node, identity, ...messages) {
-  for (const [sender, text] of messages) await node.post(identity.id, current.seal(sender, identity.id, text).body);
+  for (const [sender, text] of messages) await node.postSealed(current.seal(sender, identity.id, text));
 }
 
 /** Counts the blobs in a mailbox, without acknowledging them. */
