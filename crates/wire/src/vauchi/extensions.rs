@@ -60,7 +60,7 @@ impl<'de> Deserialize<'de> for Extensions {
     }
 }
 
-/// The features of a connection that depend on the operator's settings. A client need not ask for them.
+/// The features of a connection that depend on the node and its settings. A client need not ask for them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Offers<'a> {
     /// Whether a token has admitted the connection, so that the client must renew it.
@@ -69,6 +69,8 @@ pub struct Offers<'a> {
     pub push: bool,
     /// The public VAPID key with which to subscribe, or `None` if the node does not know it yet.
     pub push_key: Option<&'a str>,
+    /// Identifies the store that takes the client's blobs, with the extension `answers`.
+    pub store_id: Option<&'a str>,
 }
 
 impl Offers<'_> {
@@ -119,6 +121,10 @@ pub enum Reason {
     NotFound,
     /// The mailbox refuses as many senders as it may.
     TooManyRefused,
+    /// The blob was written to a key, but its recipient's id is in use as a routing token.
+    NotAKey,
+    /// Nothing tells the blob's sender from others at its address, so it cannot be refused.
+    Anonymous,
 }
 
 impl Reason {
@@ -145,6 +151,8 @@ impl Reason {
             Self::OutOfOrder => "out_of_order",
             Self::NotFound => "not_found",
             Self::TooManyRefused => "too_many_refused",
+            Self::NotAKey => "not_a_key",
+            Self::Anonymous => "anonymous",
         }
     }
 }

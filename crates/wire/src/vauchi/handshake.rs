@@ -43,6 +43,7 @@ const APPLICATION_FEATURES: &[&str] = &[
     "room",
     "attachments",
     "catch_up",
+    "to_keys",
 ];
 
 /// Returns the features that the relay announces.

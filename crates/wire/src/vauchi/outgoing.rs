@@ -64,7 +64,7 @@ pub enum RelayPayload<'a> {
         noise: bool,
         /// The relay's time and the limits of the connection, with the extension `answers`.
         terms: Option<(Millis, &'a Limits)>,
-        /// The features that depend on the operator's settings.
+        /// The features that depend on the node and its settings.
         offers: Offers<'a>,
     },
     /// The delivery of a blob.
@@ -187,6 +187,7 @@ impl RelayPayload<'_> {
                     w.string(feature)
                 });
                 w.optional_text("push_key", &offers.push_key);
+                w.optional_text("store_id", &offers.store_id);
                 if let Some((now, limits)) = terms {
                     w.number("server_time_ms", &now.0);
                     w.numbers("limits", limits.members());

@@ -49,6 +49,8 @@ client_payloads! {
         resume_offset: Option<u64> = optional_number,
         /// Whether the client wants no deliveries.
         send_only: bool = optional_flag,
+        /// Whether every recipient of the client's blobs is a key, whose mailbox only that key may read.
+        to_keys: bool = optional_flag,
     }
 
     /// A blob for a mailbox. Clients send and receive it.

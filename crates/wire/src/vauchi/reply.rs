@@ -58,6 +58,9 @@ pub enum Reply {
 pub struct Terms {
     #[serde(skip)]
     features: Vec<String>,
+    /// Identifies the store that takes this connection's blobs. A node of 0.5.0 does not name it.
+    #[serde(skip)]
+    pub store_id: Option<String>,
     /// The largest contents of one frame.
     pub blob_bytes: Option<usize>,
     /// The largest file that may be attached. It is zero if the operator has turned uploads off.
@@ -117,6 +120,7 @@ struct Envelope {
 enum Payload {
     HandshakeAck {
         features: Vec<String>,
+        store_id: Option<String>,
         limits: Option<Terms>,
     },
     Challenge {
@@ -160,8 +164,8 @@ impl Reply {
         };
         let shown = |reason: Option<String>| excerpt(reason.as_deref().unwrap_or("unknown"));
         Ok(match payload {
-            Payload::HandshakeAck { features, limits } => {
-                Self::Welcome(Terms { features, ..limits.unwrap_or_default() })
+            Payload::HandshakeAck { features, store_id, limits } => {
+                Self::Welcome(Terms { features, store_id, ..limits.unwrap_or_default() })
             }
             Payload::Challenge { challenge } => {
                 // The response to a challenge of another length could pass for a signed nonce and time.

@@ -120,6 +120,7 @@ fn handshake() -> impl Strategy<Value = Handshake<'static>> {
                 features: Extensions { answers, raw },
                 held: timestamp.and_then(|time| BlobId::first_after(Millis(time >> 24))).into_iter().collect(),
                 send_only,
+                to_keys: answers,
                 parts: raw,
                 resume_id,
                 resume_offset: timestamp,
