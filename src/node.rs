@@ -40,6 +40,7 @@ mod drain;
 mod error;
 mod evacuation;
 mod federation;
+mod former_records;
 mod greeting;
 mod identity;
 mod last_database;
@@ -77,7 +78,7 @@ use move_in::MoveIn;
 use start::Start;
 use waystation_admin::Settings;
 use waystation_cluster::Cluster;
-use waystation_cluster::membership::{Membership, OutdatedNode};
+use waystation_cluster::membership::Membership;
 use waystation_cluster::partition::Partition;
 use waystation_config::Config;
 use waystation_federation::Federation;
@@ -148,6 +149,10 @@ pub struct Node {
     drain_timeout: Duration,
     /// The move of the data directory's contents into the database, if there is anything to move.
     move_in: Option<Arc<MoveIn>>,
+    /// The database of the last run, if the node now starts on its disk.
+    left_database: Option<last_database::LeftDatabase>,
+    /// The records from before a restore, if they have yet to be merged.
+    former_records: Option<former_records::FormerRecords>,
 }
 
 impl Node {
@@ -159,9 +164,9 @@ impl Node {
     /// [`StartError`].
     pub async fn start(config: &Config) -> Result<Self, StartError> {
         let node = Self::open(&LiveSettings::new(config)).await?;
-        if let Err(outdated) = node.join().await {
+        if let Err(error) = node.join().await {
             node.abort().await;
-            return Err(outdated.into());
+            return Err(error);
         }
         Ok(node)
     }
@@ -184,10 +189,17 @@ impl Node {
         opened
     }
 
-    /// Waits for the other nodes of the cluster if there are seeds, moves in, and catches up with other regions.
-    async fn join(&self) -> Result<(), OutdatedNode> {
+    /// Waits for the other nodes of the cluster if there are seeds, completes the store from those that the node had
+    /// before, and catches up with other regions.
+    async fn join(&self) -> Result<(), StartError> {
         if let Some(timeout) = self.join_timeout {
             self.membership.wait_for_nodes(timeout).await?;
+        }
+        if let Some(database) = &self.left_database {
+            database.leave(&self.cluster).await?;
+        }
+        if let Some(records) = &self.former_records {
+            records.merge().await;
         }
         if let Some(move_in) = &self.move_in {
             move_in.run().await;

@@ -88,6 +88,7 @@ fn restore(path: &Path, data_dir: &Path, display: &VerifyDisplay) -> anyhow::Res
     say!("restored into {}", data_dir.display());
     if let Some(replaced) = restored.replaced {
         say!("the former store, ids and keys are in {}: delete it once the node serves", replaced.display());
+        say!("when the node starts, it takes over the erasures, purges, blocks and key bindings of that store");
     }
     Ok(())
 }

@@ -1,7 +1,9 @@
 //! Makes a starting node wait for the listed regions, as it waits for its seeds.
 //!
 //! The other regions know which names were bound, and which users were erased, while this node was away. Clients wait
-//! for that knowledge up to a time limit. A new or restored store binds no name without it, however long that takes.
+//! for that knowledge up to a time limit, after which the node asks about each name and mailbox. It cannot ask about
+//! each client's blocks, so it waits for those as long as they keep arriving. A new or restored store binds no name
+//! until it has heard a region, however long that takes.
 
 use std::time::Duration;
 
@@ -38,7 +40,10 @@ impl CatchUp {
         while begun.elapsed() < self.timeout && (self.expects_more(begun) || self.needs_one()) {
             sleep(INTERVAL).await;
         }
-        if self.needs_one() {
+        while self.cluster.copies.awaits_blocks() {
+            sleep(INTERVAL).await;
+        }
+        if self.needs_one() && !self.regions().any(|region| region.up) {
             tracing::warn!(
                 "heard no region in RELAY_FEDERATION_PEERS within RELAY_JOIN_TIMEOUT_SECS; this node may deliver blobs \
                  that were purged or erased elsewhere until a link is up"

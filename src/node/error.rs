@@ -1,6 +1,7 @@
 //! Errors that keep a node from starting.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 
 use super::{identity, noise_key};
 use waystation_p2p::HostError;
@@ -32,6 +33,16 @@ pub enum StartError {
     /// The store could not be opened.
     #[error(transparent)]
     Store(#[from] waystation_store::StoreError),
+    /// The node has lost the settings of its database, and no other node serves from that database.
+    #[error(
+        "this node has kept its blobs and key bindings in PostgreSQL, and no running node of its cluster uses that \
+         database: set RELAY_STORAGE_BACKEND=postgres and RELAY_POSTGRES_URL again, and evacuate the node if it is to \
+         leave the database. To go on without what the database holds, delete {file}"
+    )]
+    LeftDatabase {
+        /// The file in which the node remembers the database.
+        file: PathBuf,
+    },
     /// The cluster's keys could not be made.
     #[error(transparent)]
     Secret(#[from] waystation_security::cluster_secret::SecretError),

@@ -1,11 +1,17 @@
-//! The file in which a node remembers its database, so that its next start notices if the URL leads to a different one.
+//! The file in which a node remembers its database, so that its next start notices if the settings lead to a different
+//! one, or to none.
 
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
 
 use super::{StartError, settings};
+use waystation_cluster::Cluster;
 use waystation_config::{Config, StorageBackend};
+use waystation_domain::ids::StoreId;
 use waystation_platform::file;
 use waystation_store::data_dir::LAST_DATABASE;
 use waystation_store::{LastUse, PostgresStore, Tenant};
@@ -13,13 +19,17 @@ use waystation_store::{LastUse, PostgresStore, Tenant};
 /// Most bytes that are read of the file.
 const MAX_FILE_BYTES: u64 = 4096;
 
+/// How long a node that leaves its database waits for gossip from a node of that database, and the time between two
+/// checks. A node without seeds has to be found by the others.
+const GOSSIP_TIME: Duration = Duration::from_secs(5);
+const INTERVAL: Duration = Duration::from_millis(50);
+
 /// Returns the node's cluster and its last use of a database, by which the store decides whether the node may open it.
 pub fn tenant(config: &Config) -> Result<Tenant, StartError> {
     let (secret, cluster) = (settings::cluster_secret(config)?, &config.cluster.cluster_id);
     let secrets = [Some(&secret), secret.secondary()].into_iter().flatten();
     let fingerprints = secrets.map(|secret| secret.fingerprint(cluster)).collect::<Result<_, _>>()?;
-    let read = file::read_up_to(&config.data_dir.join(LAST_DATABASE), MAX_FILE_BYTES);
-    let last_use = match read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
+    let last_use = match read(config) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             tracing::warn!(%error, "cannot read {LAST_DATABASE} in the data directory: starting as a new node would");
             None
@@ -29,16 +39,52 @@ pub fn tenant(config: &Config) -> Result<Tenant, StartError> {
     Ok(Tenant { cluster: cluster.to_string(), fingerprints, last_use })
 }
 
-/// Deletes the file if the node now keeps its data on its own disk, so that it may later move into any database.
-pub fn forget(config: &Config) {
-    if config.storage == StorageBackend::RocksDb {
-        // Most nodes have no such file.
-        std::fs::remove_file(config.data_dir.join(LAST_DATABASE)).ok();
+fn read(config: &Config) -> io::Result<LastUse> {
+    Ok(serde_json::from_slice(&file::read_up_to(&config.data_dir.join(LAST_DATABASE), MAX_FILE_BYTES)?)?)
+}
+
+/// The database of a node's last run, which its settings no longer select.
+pub struct LeftDatabase {
+    data_dir: PathBuf,
+    /// `None` if the file is damaged.
+    store: Option<StoreId>,
+}
+
+impl LeftDatabase {
+    /// Returns `None` unless the node now keeps its data on its own disk, and was not evacuated from its database.
+    pub fn find(config: &Config) -> Option<Self> {
+        let is_on_disk = config.storage == StorageBackend::RocksDb && config.postgres.is_none();
+        (is_on_disk && config.data_dir.join(LAST_DATABASE).exists()).then(|| Self {
+            data_dir: config.data_dir.clone(),
+            store: read(config).ok().and_then(|last_use| last_use.store_id.parse().ok()),
+        })
+    }
+
+    /// Waits until the node has copied the key bindings while another node serves the database's blobs, and then
+    /// deletes the file. Call this before the node may declare its empty store complete.
+    ///
+    /// # Errors
+    /// [`StartError::LeftDatabase`] if no node uses the database.
+    pub async fn leave(&self, cluster: &Cluster) -> Result<(), StartError> {
+        tracing::info!("this node has used a database, and serves from its disk only while another node uses that one");
+        cluster.claims.distrust().await;
+        let mut deadline = Instant::now() + GOSSIP_TIME;
+        while Instant::now() < deadline {
+            if self.store.as_ref().is_some_and(|store| cluster.nodes().node_of(store).is_some()) {
+                if !cluster.claims.is_new().await {
+                    release(self.data_dir.clone()).await;
+                    return Ok(());
+                }
+                deadline = Instant::now() + GOSSIP_TIME;
+            }
+            sleep(INTERVAL).await;
+        }
+        Err(StartError::LeftDatabase { file: self.data_dir.join(LAST_DATABASE) })
     }
 }
 
-/// Deletes the file of a node that has been evacuated. Such a node may use any database, because it leaves no data
-/// behind that only it could reach.
+/// Deletes the file of a node that has been evacuated, or has left its database to others. Such a node may use any
+/// store, because it leaves no data behind that only it could reach.
 pub async fn release(data_dir: PathBuf) {
     let remove = move || std::fs::remove_file(data_dir.join(LAST_DATABASE));
     if let Ok(Err(error)) = tokio::task::spawn_blocking(remove).await

@@ -137,9 +137,9 @@ async fn run(config: &Config, signals: &mut Signals) -> anyhow::Result<()> {
             node.stop().await;
             return Err(reason);
         }
-        Err(outdated) = joining => {
+        Err(error) = joining => {
             node.stop().await;
-            return Err(outdated.into());
+            return Err(error.into());
         }
         never = memory::watch_limit(config) => match never {},
         () = node.has_left() => {}

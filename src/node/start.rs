@@ -9,6 +9,8 @@ use super::agreements::ClientKeys;
 use super::catch_up::CatchUp;
 use super::compaction::Compaction;
 use super::evacuation::Evacuation;
+use super::former_records::FormerRecords;
+use super::last_database::LeftDatabase;
 use super::live_settings::LiveSettings;
 use super::load::LoadReport;
 use super::move_in::MoveIn;
@@ -144,6 +146,7 @@ impl<'a> Start<'a> {
         let last_run = stamped.as_ref().and_then(|stamped| stamped.last_run);
         let mailbox = self.start_mailbox(&cluster, &membership, &stores, &http.edge, noise.clone(), last_run).await;
         let move_in = MoveIn::prepare(&stores, &cluster, &mailbox, metrics).await?;
+        let former_records = FormerRecords::find(config, &stores, &cluster, &mailbox).await?;
         let p2p = self.start_p2p(&cluster, &membership, &stores, turn_credentials.clone(), tls_port.clone()).await?;
         let keys = ClientKeys {
             noise: noise.key().public_text(),
@@ -187,6 +190,8 @@ impl<'a> Start<'a> {
             catch_up,
             drain_timeout: config.drain_timeout,
             move_in,
+            left_database: LeftDatabase::find(config),
+            former_records,
         };
         closed_ports::report(config, &node).await;
         let auth = self.start_auth(&node, &http.edge, &secret)?;
@@ -214,6 +219,9 @@ impl<'a> Start<'a> {
         };
         if has_lost_data {
             cluster.claims.distrust().await;
+        }
+        if self.config.federation_catch_up {
+            cluster.copies.enable_fetching();
         }
         if !self.awaits_regions() {
             return false;

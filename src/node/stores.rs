@@ -38,10 +38,7 @@ impl Stores {
             move || Self::open_own(&config, &metrics)
         });
         let own = opening.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;
-        let Some(postgres) = &config.postgres else {
-            last_database::forget(config);
-            return Ok(own);
-        };
+        let Some(postgres) = &config.postgres else { return Ok(own) };
         let tenant = last_database::tenant(config)?;
         let database = Arc::new(PostgresStore::open_for(tenant, postgres, metrics.postgres.clone(), supervisor).await?);
         Ok(Self { records: database.clone(), mailboxes: database.clone(), database: Some(database), ..own })

@@ -3,6 +3,7 @@
 use super::error::ConfigError;
 use super::kind::Kind;
 use super::postgres_url::{Parameters, PostgresUrl, VARIABLES};
+use super::setting::Setting;
 use super::sources::Sources;
 use super::table::{POSTGRES_CONNECTIONS, POSTGRES_SCHEMA, POSTGRES_URL, POSTGRES_URL_FILE, STORAGE_BACKEND};
 use super::values::Values;
@@ -27,6 +28,12 @@ pub struct PostgresConfig {
 impl PostgresConfig {
     /// Reads the settings; `None` if another backend is selected.
     pub(super) fn read(values: &Values, sources: &Sources) -> Result<Option<Self>, ConfigError> {
+        // A node that has lost this one setting would serve from its empty disk.
+        let has_backend = values.is_faulty(&STORAGE_BACKEND) || !values.chosen_origins(&STORAGE_BACKEND).is_empty();
+        if let Some(url) = given_url(values).filter(|_| !has_backend) {
+            let accepted = format!("{BACKEND}, since {} is set", url.name);
+            return Err(ConfigError::Missing { setting: STORAGE_BACKEND.name, accepted });
+        }
         // An invalid value is already reported; it must not count as missing here.
         if !is_selected(values) || values.is_faulty(&POSTGRES_URL) || values.is_faulty(&POSTGRES_URL_FILE) {
             return Ok(None);
@@ -71,11 +78,13 @@ fn is_selected(values: &Values) -> bool {
     values.required(&STORAGE_BACKEND, |text| Some(text == BACKEND)).unwrap_or_default()
 }
 
+fn given_url(values: &Values) -> Option<&'static Setting> {
+    [&POSTGRES_URL, &POSTGRES_URL_FILE].into_iter().find(|setting| values.is_given(setting))
+}
+
 /// Warnings about a URL, or parameters of it, without effect.
 pub(super) fn notes(values: &Values, config: Option<&PostgresConfig>) -> Vec<String> {
-    let Some(setting) = [&POSTGRES_URL, &POSTGRES_URL_FILE].into_iter().find(|setting| values.is_given(setting)) else {
-        return Vec::new();
-    };
+    let Some(setting) = given_url(values) else { return Vec::new() };
     let Some(config) = config else {
         return vec![format!("{} has no effect without {}={BACKEND}", setting.name, STORAGE_BACKEND.name)];
     };
@@ -131,8 +140,17 @@ mod tests {
     }
 
     #[test]
+    fn a_url_needs_the_backend() {
+        for url in [URL, ("RELAY_POSTGRES_URL_FILE", "/url")] {
+            let expected = format!("RELAY_STORAGE_BACKEND must be set: postgres, since {} is set", url.0);
+            assert_eq!(load(&[url]).unwrap_err(), expected);
+            assert_eq!(load(&[url, (BACKEND.0, "")]).unwrap_err(), expected);
+        }
+    }
+
+    #[test]
     fn a_url_or_parameter_without_effect_is_noted() {
-        let config = load(&[URL]).unwrap();
+        let config = load(&[(BACKEND.0, "rocksdb"), URL]).unwrap();
         assert!(config.postgres.is_none());
         assert_eq!(config.notes, ["RELAY_POSTGRES_URL has no effect without RELAY_STORAGE_BACKEND=postgres"]);
         let notes = load(&[BACKEND, (URL.0, "postgres://db/app?schema=public")]).unwrap().notes;

@@ -130,7 +130,7 @@ pub mod testing;
 use waystation_rocksdb as _;
 
 pub use error::StoreError;
-pub use kinds::RecordKind;
+pub use kinds::{PUBLIC_ID, RecordKind};
 pub use mailboxes::{
     Acked, AgeCursor, CopyState, ForwardResult, ForwardedBlob, ForwardingEntry, Import, MAX_BODY_BYTES,
     MAX_DESTINATION_BYTES, MAX_HEADER_BYTES, MAX_MESSAGES, MAX_PAGE_BLOB_BYTES, MAX_PAGE_BLOBS, MAX_RECEIPT_BYTES,
@@ -147,4 +147,4 @@ pub use records::{
     Applied, MAX_CHANGE_BYTES, MAX_CHANGE_WRITES, MAX_KEY_BYTES, MAX_PAGE_BYTES, MAX_PAGE_RECORDS, MAX_VALUE_BYTES,
     Record, Records, Write,
 };
-pub use rocks::{Opening, RocksOptions, RocksStore, Verification};
+pub use rocks::{Opening, ReplacedStore, RocksOptions, RocksStore, Verification};

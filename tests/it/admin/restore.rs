@@ -6,13 +6,18 @@ use std::os::unix::fs::{MetadataExt, chown};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use serde_json::json;
 use tempfile::TempDir;
 use tokio::process::Command;
+use waystation::domain::principal::Principal;
 
 use crate::stored::folders_with;
 use crate::support::admin::{printed, run};
+use crate::support::application::Application;
+use crate::support::mailbox::{proof, proven_id};
 use crate::support::p2p::{P2P, relay_id};
-use crate::support::{LONG_TIMEOUT, Process, TestMailbox, TestNode, get, id, on_disk, within};
+use crate::support::regions::is_bound;
+use crate::support::{LONG_TIMEOUT, Process, TestMailbox, TestNode, TestVault, VAULT, get, id, on_disk, within};
 
 const LISTS: [&str; 2] = ["BACKUP_LIST", "store/BACKUP_LIST"];
 
@@ -167,6 +172,70 @@ async fn a_restore_replaces_the_store_and_all_keys_and_keeps_the_former_ones() {
         stopped.expect_monday(data).await;
     }
     assert!(read_all(&data.join("backups/monday")) == stopped.monday, "the backup can be restored again");
+}
+
+#[tokio::test]
+async fn what_was_decided_since_the_backup_stays_in_force() {
+    let [erased, purger, refuser, pest, blocked, old, new] = [1, 2, 3, 4, 5, 6, 7];
+    let data = TempDir::new().unwrap();
+    let node = start(data.path()).await;
+    let mut sender = Application::idle(node.public, proof(pest)).await;
+    for recipient in [proven_id(erased), proven_id(purger), proven_id(refuser), id('b')] {
+        sender.store(&recipient, &recipient, b"x").await;
+    }
+    TestVault::registered(node.public, VAULT, old).await.close().await;
+    printed(node.node().admin, &["backup", "monday"]).await;
+
+    for command in [["erase", &proven_id(erased)], ["block", &proven_id(blocked)], ["release", VAULT]] {
+        printed(node.node().admin, &command).await;
+    }
+    for name in [VAULT, "vault_later"] {
+        TestVault::registered(node.public, name, new).await.close().await;
+    }
+    let mut client = TestMailbox::proven(node.public, purger).await;
+    client.expect_blob(b"x").await;
+    client.purge().await;
+    let mut client = Application::open(node.public, proof(refuser)).await;
+    let blob = client.expect_blob(b"x").await.id;
+    client.expect("CaughtUp").await;
+    client.send("r", &json!({"type": "RefuseSender", "blob_id": blob}), b"").await;
+    client.expect_stored("r").await;
+    node.stop().await;
+
+    // The second restore replaces a store that knows nothing of all this.
+    for _ in 0..2 {
+        assert_eq!(waystation("restore", Path::new("monday"), data.path()).await.0, 0);
+    }
+    let node = start(data.path()).await;
+    Application::idle(node.public, proof(pest)).await.store("again", &proven_id(refuser), b"x").await;
+    assert_eq!(node.node().mailbox.blobs().await, Ok(1));
+    assert_eq!(node.node().cluster.records.blocks.all().len(), 1);
+    for name in [VAULT, "vault_later"] {
+        is_bound([&node], &Principal::vault(name), new).await;
+    }
+
+    let empty = TempDir::new().unwrap();
+    assert_eq!(waystation("restore", &data.path().join("backups/monday"), empty.path()).await.0, 0);
+    assert_eq!(start(empty.path()).await.node().mailbox.blobs().await, Ok(4));
+}
+
+#[tokio::test]
+async fn a_replaced_store_that_cannot_be_read_stops_no_start_and_is_merged_once_it_can() {
+    let stopped = Stopped::new().await;
+    let data = stopped.data.path();
+    let node = start(data).await;
+    printed(node.node().admin, &["erase", &id('b')]).await;
+    node.stop().await;
+    // This is the restore by hand that the manual describes.
+    let replaced = data.join("replaced-old/store");
+    fs::create_dir(data.join("replaced-old")).unwrap();
+    fs::rename(data.join("store"), &replaced).unwrap();
+    write_all(data, &stopped.monday);
+    let current = fs::read(replaced.join("CURRENT")).unwrap();
+    fs::write(replaced.join("CURRENT"), "damaged").unwrap();
+    stopped.expect_monday(data).await;
+    fs::write(replaced.join("CURRENT"), current).unwrap();
+    assert_eq!(start(data).await.node().mailbox.blobs().await, Ok(0));
 }
 
 #[tokio::test]

@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::future::join_all;
+use serde_json::json;
 use tempfile::TempDir;
 use waystation::cluster::claims::ClaimError;
 use waystation::cluster::claims::bindings::Binding;
 use waystation::cluster::federation_api::{Caller, ClusterName, FederationClient, FederationHandler};
+use waystation::cluster::links::AskError;
 use waystation::cluster::proto::{Done, frame::Body, reply};
 use waystation::domain::clock::Epoch;
 use waystation::domain::ids::StoreId;
@@ -16,10 +18,11 @@ use waystation::observe::problems::Kind;
 use waystation::platform::time::now;
 
 use crate::support::admin::{self, printed};
+use crate::support::application::{Application, handshake};
 use crate::support::backends::{apply, on_both_backends};
 use crate::support::fake_federation::FakeFederation;
 use crate::support::federation::{FEDERATION_SECRET, NO_CATCH_UP, federation_settings, is_federated};
-use crate::support::mailbox::proven_id;
+use crate::support::mailbox::{proof, proven_id, with};
 use crate::support::problems::{ends, listed};
 use crate::support::regions::{Regions, is_bound};
 use crate::support::{
@@ -60,8 +63,12 @@ impl Site {
 }
 
 async fn two_sites() -> ([Site; 2], [TestNode; 2]) {
+    two_sites_with(PATIENT).await
+}
+
+async fn two_sites_with(setting: (&str, &str)) -> ([Site; 2], [TestNode; 2]) {
     let (eu, us) = (Site::new("eu").await, Site::new("us").await);
-    let nodes = [eu.start(&[&us], &[PATIENT]).await, us.start(&[&eu], &[PATIENT]).await];
+    let nodes = [eu.start(&[&us], &[setting]).await, us.start(&[&eu], &[setting]).await];
     eu.admit(&nodes[0]);
     us.admit(&nodes[1]);
     for node in &nodes {
@@ -154,6 +161,82 @@ async fn a_restarted_region_has_all_it_missed_before_it_is_ready_although_nobody
     assert_eq!(us.count_blobs(), 1);
     let known = us.node().cluster.claims.names_of(&binding.key).await.unwrap();
     assert_eq!(known.len(), names.len());
+}
+
+/// Passes requests to the real handler, except that it never answers the comparison of a whole kind of rows.
+struct SlowToCompare(Arc<dyn FederationHandler>);
+
+impl FederationHandler for SlowToCompare {
+    fn caller_frame(&self, caller: Caller, ask: u64, store: Option<StoreId>, body: Body) {
+        let is_whole = |after: &[u8]| after == b"bind/" || after == b"purged/";
+        if !matches!(&body, Body::CompareRows(range) if is_whole(&range.after)) {
+            self.0.caller_frame(caller, ask, store, body);
+        }
+    }
+
+    fn caller_gone(&self, _: Caller) {}
+
+    fn cluster_frame(&self, _: &ClusterName, _: Option<StoreId>, _: Body) {}
+
+    fn cluster_up(&self, _: &ClusterName) {}
+}
+
+#[tokio::test]
+async fn a_region_that_is_still_fetching_asks_about_each_name_and_mailbox() {
+    for restarts in [true, false] {
+        let ([eu_site, us_site], [eu, mut us]) = two_sites().await;
+        let eu_name = ClusterName(eu_site.balancer.url().into());
+        until_async("eu has sent all", async || us.node().cluster.copies.has_copied(&eu_name).await).await;
+        for (digit, blob) in [('b', "erased"), ('c', "kept")] {
+            store_for(&us, &id(digit), blob).await;
+        }
+        eu_site.balancer.disconnect();
+        us_site.balancer.disconnect();
+        tokio::join!(is_federated(&eu, 0), is_federated(&us, 0));
+        admin::run(eu.node().admin, &["erase", &id('b')]).await;
+        TestVault::registered(eu.public, VAULT, OWNER).await;
+        TestMailbox::with(eu.public, &with(proof(OWNER), json!({"routing_token": id('d')}))).await.close().await;
+        let copies = &eu.node().cluster.federation.copies;
+        copies.replace(Arc::new(SlowToCompare(copies.get().unwrap())));
+        if restarts {
+            us.stop().await;
+            us = us_site.start(&[&eu_site], &[IMPATIENT]).await;
+        }
+        FakeFederation::transparent(&us).be_patient();
+        eu_site.admit(&eu);
+        is_federated(&us, 1).await;
+
+        let mut stranger = TestVault::connect(us.public).await;
+        stranger.send_frame("register", registration(VAULT, STRANGER)).await;
+        assert_eq!(stranger.expect("error").await["code"], "RELAY_UNAUTHORIZED");
+        let mut stranger = Application::open(us.public, handshake(&id('d'))).await;
+        assert_eq!(stranger.backlog().await.1, "not_owner");
+        assert!(Application::open(us.public, handshake(&id('b'))).await.backlog().await.0.is_empty());
+        TestMailbox::plain(us.public, &id('c')).await.expect_blob(b"kept").await;
+        assert_eq!(us.count_blobs(), 1);
+        TestVault::registered(us.public, "vault_new", STRANGER).await;
+
+        // An answer that is late does not make a name free, but a region that is down does.
+        FakeFederation::transparent(&us).ask_only(|body| !matches!(body, Body::OwnersQuery(_)));
+        let (copies, name) = (&us.node().cluster.copies, Principal::vault(VAULT));
+        assert_eq!(copies.uncopied_owner(&name, |_| {}).await, Err(AskError::Busy));
+        eu_site.balancer.disconnect();
+        is_federated(&us, 0).await;
+        assert_eq!(copies.uncopied_owner(&name, |_| {}).await, Ok(None));
+    }
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_region_that_is_linked_and_refuses_everything_does_not_stop_the_others() {
+    let ([eu_site, _us_site], [eu, us]) = two_sites().await;
+    store_for(&us, &id('b'), "waiting").await;
+    eu_site.balancer.disconnect();
+    is_federated(&us, 0).await;
+    FakeFederation::transparent(&us).ask_only(|body| !matches!(body, Body::CompareRows(_) | Body::CopyRows(_)));
+    eu_site.admit(&eu);
+    is_federated(&us, 1).await;
+    TestMailbox::plain(us.public, &id('b')).await.expect_blob(b"waiting").await;
 }
 
 #[tokio::test]
@@ -249,7 +332,8 @@ async fn mail_does_not_wait_for_the_purges_of_other_mailboxes_and_obeys_its_own(
 
 #[tokio::test]
 async fn a_session_needs_a_regions_consent_again_after_a_break() {
-    let ([eu_site, us_site], [eu, us]) = two_sites().await;
+    // Otherwise the binding would be fetched, and might end the session before it asks.
+    let ([eu_site, us_site], [eu, us]) = two_sites_with(NO_CATCH_UP).await;
     let mailbox = proven_id(OWNER);
     let mut spy = TestMailbox::plain(eu.public, &mailbox).await;
     store_for(&us, &mailbox, "open").await;

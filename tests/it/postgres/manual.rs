@@ -4,9 +4,9 @@ use std::path::Path;
 use std::process::Command;
 
 use super::machine::{Machine, answer, blobs, has, kill, store};
-use crate::support::TcpProxy;
 use crate::support::federation::federation_settings;
 use crate::support::postgres::{NAME, Server, program, url_of};
+use crate::support::{TcpProxy, TestMailbox, TestVault, VAULT, id, registration};
 
 const PAGE: &str = include_str!("../../../docs/postgres.md");
 
@@ -63,6 +63,35 @@ async fn a_dump_is_restored_for_a_role_without_ddl_when_the_first_host_is_a_stan
     let node = machine.start(&url, &[]).await;
     store(&node, "wednesday").await;
     has(&node, &["monday", "wednesday"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn purges_and_key_bindings_outlast_the_restore_of_a_dump() {
+    let (server, machine, folder) = (Server::start(&[]), Machine::new(), tempfile::tempdir().unwrap());
+    let url = server.url();
+    let shell = Shell { folder: folder.path(), owner_url: &url, role: NAME, schema: "waystation" };
+    let node = machine.start(&url, &[]).await;
+    store(&node, "purged").await;
+    shell.types("pg_dump");
+    let mut recipient = TestMailbox::quiet(node.public, &id('b')).await;
+    recipient.expect_blob(b"purged").await;
+    recipient.purge().await;
+    TestVault::registered(node.public, VAULT, 1).await.close().await;
+    machine.has_chosen(&server).await;
+    kill(node).await;
+    for _ in 0..2 {
+        for words in ["TO former", "pg_restore", "FROM former"] {
+            shell.types(words);
+        }
+    }
+    assert_eq!(blobs(&server), "1");
+    let node = machine.start(&url, &[]).await;
+    assert_eq!(blobs(&server), "0");
+    assert_eq!(server.sql("SELECT count(*) FROM waystation.records WHERE key LIKE 'lease/former/%'"), "0");
+    let mut stranger = TestVault::connect(node.public).await;
+    stranger.send_frame("register", registration(VAULT, 2)).await;
+    assert_eq!(stranger.expect("error").await["code"], "RELAY_UNAUTHORIZED");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,8 +1,10 @@
 //! Nodes move their data directories into a database, and its last node moves everything out.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 
 use serde_json::Value;
+use waystation::store::data_dir::LAST_DATABASE;
 
 use super::database::Database;
 use crate::support::admin::{printed, run};
@@ -29,6 +31,10 @@ impl Mover {
     fn settings<'a>(&'a self, more: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
         [&on_disk(self.directory.path())[..], &[("RELAY_NODE_ID", "mover"), ("RELAY_CLUSTER_ID", "moving")], more]
             .concat()
+    }
+
+    fn last_database(&self) -> PathBuf {
+        self.directory.path().join(LAST_DATABASE)
     }
 
     async fn alone(&self, more: &[(&str, &str)]) -> TestNode {
@@ -100,6 +106,7 @@ async fn all_blobs_move_in_whatever_the_quota_and_none_stays_to_come_back() {
         recipient.settle().await;
         node.stop().await;
     }
+    std::fs::remove_file(mover.last_database()).ok();
     assert_eq!(mover.alone(&[]).await.node().mailbox.blobs().await, Ok(0));
 }
 
@@ -166,6 +173,36 @@ async fn an_older_binding_that_moves_in_takes_the_name_back_from_a_stranger() {
     mover.join(&mut nodes, &database.settings()).await;
     stranger.expect("error").await;
     TestVault::registered(nodes[0].public, VAULT, 1).await;
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_node_leaves_its_database_only_while_another_node_uses_it() {
+    let (database, mover) = (Database::new().await, Mover::new());
+    let node = mover.alone(&database.settings()).await;
+    TestVault::registered(node.public, VAULT, 1).await.close().await;
+    fill(&node, 0, 1).await;
+    until("the node remembers its database", || mover.last_database().exists()).await;
+    node.stop().await;
+
+    // A node with a disk of its own is no help.
+    let other = TestNode::named("other", "moving", "", &[]).await;
+    let seed = other.gossip().to_string();
+    let mut process = Process::launch_with_log(&mover.settings(&[("RELAY_CLUSTER_SEEDS", &seed)]));
+    while !process.log_line().await.unwrap().contains("no running node of its cluster uses that database") {}
+    assert_eq!(process.ended().await.code(), Some(1));
+    other.stop().await;
+
+    let staying = database.of_new_node(&[]);
+    let staying = TestNode::named("staying", "moving", "", &as_settings(&staying)).await;
+    let node = mover.alone(&[("RELAY_CLUSTER_SEEDS", &staying.gossip().to_string())]).await;
+    assert_eq!(numbers(&read(&mut TestMailbox::quiet(node.public, &id('b')).await, 1).await), [0]);
+    staying.stop().await;
+    node.stop().await;
+    let node = mover.alone(&[]).await;
+    let mut stranger = TestVault::connect(node.public).await;
+    stranger.send_frame("register", registration(VAULT, 2)).await;
+    assert_eq!(stranger.expect("error").await["code"], "RELAY_UNAUTHORIZED");
 }
 
 #[tokio::test]

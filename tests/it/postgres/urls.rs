@@ -106,7 +106,8 @@ async fn a_node_that_cannot_connect_says_why_in_one_line_without_the_password() 
 
 #[tokio::test]
 async fn operators_do_not_see_a_url_that_is_set_directly() {
-    let node = TestNode::start(&[("RELAY_POSTGRES_URL", &format!("postgres://relay:{PASSWORD}@db/relay"))]).await;
+    let url = format!("postgres://relay:{PASSWORD}@db/relay");
+    let node = TestNode::start(&[("RELAY_STORAGE_BACKEND", "rocksdb"), ("RELAY_POSTGRES_URL", &url)]).await;
     let shown = printed(node.node().admin, &["config", "--changed"]).await;
     assert!(shown.contains("RELAY_POSTGRES_URL") && !shown.contains(PASSWORD), "{shown}");
 }

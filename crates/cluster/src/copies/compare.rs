@@ -54,7 +54,7 @@ impl Sender {
                 continue;
             };
             for prefix in prefixes() {
-                self.compare(prefix, Direction::Send).await?;
+                Comparison::with_cluster(&self.copies.rows, prefix, Direction::Send).run(self).await?;
             }
             self.queue.close_gap(gap);
             self.remote.heard.has_compared.store(true, Ordering::Relaxed);
@@ -67,8 +67,10 @@ impl Sender {
         }
     }
 
-    pub async fn compare(&self, prefix: Bytes, direction: Direction) -> Result<(), StoreError> {
-        Comparison::with_cluster(&self.copies.rows, prefix, direction).run(self).await
+    /// Repeats one request of a comparison until it is answered.
+    pub async fn compare(&self, request: CompareRows, on_failure: impl Fn()) -> RowsCompared {
+        let compared = |reply| if let reply::Body::RowsCompared(compared) = reply { Some(compared) } else { None };
+        self.ask_until_answered(Body::CompareRows(request), compared, on_failure).await
     }
 }
 
@@ -77,17 +79,12 @@ impl Other for Sender {
     type Error = StoreError;
 
     async fn ask(&self, request: CompareRows) -> Result<RowsCompared, StoreError> {
-        let compared = |reply| if let reply::Body::RowsCompared(compared) = reply { Some(compared) } else { None };
-        Ok(self.ask_until_answered(Body::CompareRows(request), compared).await)
+        Ok(self.compare(request, || ()).await)
     }
 
     async fn send(&self, rows: Vec<(Bytes, Record)>) -> Result<(), StoreError> {
         self.has_repaired.store(true, Ordering::Relaxed);
         self.send_rows(rows.into_iter().filter_map(decode).collect()).await
-    }
-
-    async fn merge(&self, fetched: RowsCompared) -> Result<(), StoreError> {
-        self.merge_fetched(fetched).await
     }
 }
 

@@ -15,7 +15,7 @@
 //! |---|---|
 //! | `send` | sends new rows to a cluster, and raises its watermark |
 //! | `compare` | finds the rows that a cluster lacks |
-//! | `fetch` | fetches the rows and purges that a starting node lacks |
+//! | `fetch` | fetches the rows and purges that this node has missed |
 //! | `receive` | checks and stores the rows of another cluster |
 //! | `progress` | the watermarks, and which clusters have sent all their rows |
 //! | `conflicts` | the names that another cluster binds to another key |
@@ -68,7 +68,9 @@ pub struct Copies {
     remotes: RwLock<HashMap<ClusterName, Arc<RemoteCluster>>>,
     /// Runs one sender for each link.
     senders: Resync<ClusterName>,
-    /// Whether the store was empty when this node started. It is set only if the node [fetches](fetch) what it lacks.
+    /// Whether this node [fetches](fetch) what it has missed.
+    fetches: AtomicBool,
+    /// Whether the store was empty when this node started. It is set only if the start waits for other clusters.
     began_empty: OnceLock<bool>,
     answers: Semaphore,
     reservations: Mutex<Reservations>,
@@ -81,6 +83,7 @@ pub struct Copies {
 struct RemoteCluster {
     conflicts: Mutex<Conflicts>,
     heard: fetch::Heard,
+    fetch: fetch::Fetch,
     /// Caches that the store has the record which says that the cluster has sent all its rows.
     has_sent_all: AtomicBool,
     /// Whether that cluster's operator has not listed this cluster, in which case it sends no rows here.
@@ -107,6 +110,7 @@ impl Copies {
             queues: context.copy_queues.clone(),
             remotes: RwLock::default(),
             senders: Resync::default(),
+            fetches: AtomicBool::new(false),
             began_empty: OnceLock::new(),
             answers: Semaphore::new(MAX_ANSWERS),
             reservations: Mutex::default(),
@@ -139,6 +143,8 @@ impl FederationHandler for Arc<Copies> {
     fn cluster_frame(&self, _: &ClusterName, _: Option<StoreId>, _: Body) {}
 
     fn cluster_up(&self, cluster: &ClusterName) {
+        // The services use the link at once, and may be quicker than its sender.
+        self.remote(cluster).fetch.reset();
         self.senders.restart(cluster.clone());
     }
 

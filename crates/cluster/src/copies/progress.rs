@@ -4,7 +4,7 @@
 //! Until a cluster has sent all its rows, it has to be asked about each name that this cluster does not know.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -27,11 +27,12 @@ const LIFETIME: Duration = Duration::from_secs(3650 * 86_400);
 
 impl Copies {
     /// Asks which key owns a name, at the clusters whose bindings have not been copied here: those that do not list
-    /// this one, or have yet to send them. Returns the first cluster that reports a key, with that key. Calls `is_silent`
-    /// for each cluster that has not answered.
+    /// this one, have yet to send them, or from which this node is still fetching. Returns the first cluster that reports
+    /// a key, with that key. Calls `is_silent` for each cluster that has not answered.
     ///
     /// # Errors
-    /// [`AskError::Busy`] if no cluster reports a key and one is overloaded, because the name may be owned there.
+    /// [`AskError::Busy`] if no cluster reports a key and one is overloaded, or is silent while this node fetches its
+    /// bindings, because the name may be owned there.
     pub async fn uncopied_owner(
         &self,
         principal: &Principal,
@@ -43,11 +44,25 @@ impl Copies {
                 uncopied.insert(cluster);
             }
         }
-        self.federation.owner(uncopied, principal, is_silent).await
+        // The answer may be queued behind the bindings themselves.
+        let is_late = AtomicBool::new(false);
+        let note_silence = |cluster: &ClusterName| {
+            is_late.fetch_or(self.lacks_bindings_of(cluster), Ordering::Relaxed);
+            is_silent(cluster);
+        };
+        match self.federation.owner(uncopied, principal, note_silence).await? {
+            None if is_late.load(Ordering::Relaxed) => Err(AskError::Busy),
+            owner => Ok(owner),
+        }
     }
 
-    /// Whether a cluster has sent all its rows to this cluster, and keeps sending new ones while it has a link.
+    /// Whether this store has all bindings of a cluster, as far as it can get them.
     pub async fn has_copied(&self, cluster: &ClusterName) -> bool {
+        !self.lacks_bindings_of(cluster) && self.has_sent_all(cluster).await
+    }
+
+    /// Whether a cluster has once sent all its rows to this cluster, and keeps sending new ones while it has a link.
+    async fn has_sent_all(&self, cluster: &ClusterName) -> bool {
         let remote = self.remote(cluster);
         if self.is_one_sided(cluster) {
             return false;
@@ -79,7 +94,7 @@ impl Copies {
     /// bound. An empty region has no names of its own to protect, and must not defend whichever copy it gets first, so
     /// there the older binding wins until the cluster's first confirmation.
     pub(super) async fn load_progress(&self, cluster: &ClusterName) -> Result<(), StoreError> {
-        if !self.has_copied(cluster).await {
+        if !self.has_sent_all(cluster).await {
             self.records.fetch_from_all(SentAll, &self.id(cluster)).await?;
         }
         if matches!(self.records.look_up(Watermark, &self.id(cluster)).await?, (None, true)) {

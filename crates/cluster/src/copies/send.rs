@@ -72,6 +72,7 @@ impl Copies {
         let (queue, remote) = (self.queues.open(&cluster), self.remote(&cluster));
         // A different cluster may answer at this address now.
         remote.has_sent_all.store(false, Ordering::Relaxed);
+        remote.fetch.reset();
         queue.add_gap();
         let (has_repaired, batches) = (AtomicBool::new(false), Semaphore::new(MAX_BATCHES));
         let sender = Sender { copies: self, queue, client, cluster, remote, has_repaired, batches };
@@ -81,6 +82,8 @@ impl Copies {
             tokio::try_join!(sender.fetch_missed(), sender.close_gaps())
         };
         let Err(error) = tokio::try_join!(sender.send_new_rows(), comparisons);
+        // A starting node must not wait for blocks that it cannot store.
+        sender.remote.fetch.reset();
         if let Some(left_out) = log_limiter::once_a_minute("copy rows") {
             tracing::error!(
                 %error, left_out,
@@ -191,10 +194,8 @@ impl Sender {
         let _permit = self.batches.acquire().await;
         let count = rows.len();
         let rows = rows.into_iter().map(|row| proto::Row { row: Some(row) }).collect();
-        let copied = self.ask_until_answered(Body::CopyRows(CopyRows { rows, is_complete }), |reply| match reply {
-            reply::Body::RowsCopied(copied) => Some(copied.kept),
-            _ => None,
-        });
+        let kept = |reply| if let reply::Body::RowsCopied(copied) = reply { Some(copied.kept) } else { None };
+        let copied = self.ask_until_answered(Body::CopyRows(CopyRows { rows, is_complete }), kept, || ());
         let kept = copied.await.into_iter().take(count).filter_map(|row| row.row).collect();
         self.copies.metrics.federation.rows_sent.inc_by(count as u64);
         kept
@@ -221,7 +222,12 @@ impl Sender {
     }
 
     /// Repeats a request with backoff until it gets a reply that `expected` accepts.
-    pub async fn ask_until_answered<T>(&self, request: Body, expected: fn(reply::Body) -> Option<T>) -> T {
+    pub async fn ask_until_answered<T>(
+        &self,
+        request: Body,
+        expected: fn(reply::Body) -> Option<T>,
+        on_failure: impl Fn(),
+    ) -> T {
         let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
         loop {
             match self.client.ask(&self.cluster, None, request.clone(), TIMEOUT).await.map(expected) {
@@ -240,6 +246,7 @@ impl Sender {
                 }
                 Ok(None) | Err(_) => {}
             }
+            on_failure();
             backoff.wait().await;
         }
     }

@@ -1,8 +1,8 @@
 //! Exchanges recorded purges with the stores that may have missed them, by a
 //! [comparison](waystation_cluster::comparison).
 //!
-//! A federated cluster is sent the purges that it lacks. Within a cluster, each node fetches those that it lacks, so it
-//! knows when it has them all. Until then, a delivery fetches the purges of its own mailbox first.
+//! Each node fetches the purges that it lacks, so it knows when it has them all. Until then, a delivery fetches the
+//! purges of its own mailbox first. A federated cluster is also sent those that it lacks.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,8 +16,8 @@ use tokio::sync::{Mutex, oneshot};
 use tokio::time::{Instant, sleep};
 
 use super::{Purges, Subject, records};
-use crate::author;
 use crate::nodes::{NODE_TIMEOUT, Remote, unexpected_reply};
+use crate::{ClusterName, author};
 use waystation_cluster::comparison::{CompareError, Comparison, Direction, Other, PAGE_TIMEOUT, ask_node};
 use waystation_cluster::links::{AskError, LinkRefused};
 use waystation_cluster::proto::{CompareRows, MailPurge, RowsCompared, frame::Body, reply};
@@ -95,11 +95,41 @@ impl Purges {
     }
 
     /// Applies the purges of these subjects that other stores know and this one may have missed. Returns false if a
-    /// live node has not told them in time. A store that is down or has no link is not waited for.
+    /// live node or cluster has not told them in time. One that is down or has no link is not waited for.
     pub async fn learn(self: &Arc<Self>, subjects: &[Subject<'_>]) -> bool {
         if subjects.is_empty() {
             return true;
         }
+        let (cluster, mut distant) = (&self.context.cluster, Vec::new());
+        for name in cluster.federation.linked_clusters() {
+            if cluster.copies.lacks_purges_of(&name) {
+                // The subjects are asked for together, because each takes a long round trip.
+                for subject in subjects {
+                    distant.push(Box::pin(self.learn_from_cluster(name.clone(), *subject)));
+                }
+            }
+        }
+        let (near, distant) = tokio::join!(self.learn_from_nodes(subjects), join_all(distant));
+        near && !distant.contains(&false)
+    }
+
+    /// Waits for a federated cluster's purges of one subject, for as long as this node is behind that cluster.
+    async fn learn_from_cluster(self: &Arc<Self>, name: ClusterName, subject: Subject<'_>) -> bool {
+        let (cluster, deadline) = (&self.context.cluster, Instant::now() + LEARN_TIMEOUT);
+        let (from, mut backoff) = (Remote::Cluster(name.clone()), Backoff::new(BACKOFF.0, BACKOFF.1));
+        while cluster.copies.lacks_purges_of(&name) {
+            if Instant::now() >= deadline {
+                return false;
+            }
+            if cluster.unless_stalled(self.fetch(&from, &[subject])).await.unwrap_or(true) {
+                break;
+            }
+            backoff.wait().await;
+        }
+        true
+    }
+
+    async fn learn_from_nodes(self: &Arc<Self>, subjects: &[Subject<'_>]) -> bool {
         let stores = self.nodes.other_stores();
         if stores.is_empty() {
             let declared_dead_at = self.context.cluster.view.borrow().declared_dead_at;
@@ -142,7 +172,7 @@ impl Purges {
         true
     }
 
-    /// Makes one attempt to fetch a node's purges of these subjects. Returns false if another is needed.
+    /// Makes one attempt to fetch a remote's purges of these subjects. Returns false if another is needed.
     async fn fetch(self: &Arc<Self>, from: &Remote, subjects: &[Subject<'_>]) -> bool {
         let other = Exchange { purges: self, with: from, timeout: NODE_TIMEOUT, sending: Mutex::new(()) };
         for key in subjects.iter().map(|subject| subject.key()).collect::<Vec<_>>() {

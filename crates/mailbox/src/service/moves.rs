@@ -10,6 +10,7 @@ use crate::offload::{Goal, Progress};
 use crate::parts::Parts;
 use waystation_cluster::federation_api::ClusterName;
 use waystation_cluster::proto::MailEntry;
+use waystation_domain::mailbox::MailboxKey;
 use waystation_store::{Mailboxes, Record, StoreError};
 
 impl MailboxService {
@@ -47,6 +48,14 @@ impl MailboxService {
             let Parts { purges, acks, .. } = &self.inner.parts;
             Ok(purges.move_in(key, record).await? || acks.move_in(key, record).await?)
         })
+    }
+
+    /// Deletes the blobs that a restore has brought back although the mailbox has refused their senders.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub fn delete_refused_blobs(&self, mailbox: MailboxKey) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(self.inner.parts.refused.delete_all_here(mailbox))
     }
 
     /// Moves all blobs from the store that this node had before into its present one, whatever the quotas. The records

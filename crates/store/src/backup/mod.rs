@@ -8,6 +8,7 @@
 //! | `list` | the list of a backup's files, with sizes and checksums |
 //! | `verify` | checks the files and every entry of a backup |
 //! | `restore` | puts a backup in the place of a data directory's content |
+//! | `replaced` | finds the replaced stores whose records the node has yet to merge |
 //! | `archive` | writes and reads a backup as a tar stream |
 //! | `start` | checks a data directory before a node opens it |
 //! | `search` | finds stores that lie where no node opens them |
@@ -15,6 +16,7 @@
 
 mod archive;
 mod list;
+mod replaced;
 mod restore;
 mod search;
 mod space;
@@ -27,6 +29,7 @@ use std::path::{Path, PathBuf};
 
 pub use archive::{verify_archive, write_archive};
 pub use list::{LIST, write_list};
+pub use replaced::{set_merged, unmerged_stores};
 pub use restore::{Restored, restore, restore_archive};
 pub use search::stores_in;
 pub use space::kept_bytes;

@@ -102,7 +102,8 @@ fn check_target(backup: Option<&Path>, data_dir: &Path) -> Result<(), BackupErro
     }
     if data_dir.join(STORE).symlink_metadata().is_ok_and(|store| store.is_symlink() || store.dev() != target.dev()) {
         return unsuitable(
-            "its store is a link or a mount of its own; empty that, and copy the backup's files by hand",
+            "its store is a link or a mount of its own; move the store's files to replaced-old/store in the data \
+             directory, and copy the backup's files by hand",
         );
     }
     Ok(())

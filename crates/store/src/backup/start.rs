@@ -6,6 +6,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use super::list::{FileList, LIST, Lists};
+use super::replaced::set_unmerged;
 use super::{BackupError, OUTGOING, RESTORING, Report, at, is_backup, stores_in, sync_directory};
 use crate::data_dir::STORE;
 use crate::rocks::{self, MANIFEST, SYNC_MARK};
@@ -55,6 +56,7 @@ pub fn accept_copy(data_dir: &Path) -> Result<FirstStart, BackupError> {
         // A sync mark left over from the previous store would make the restored backup look truncated. Usually the file
         // does not exist, so the error is ignored.
         let _ = fs::remove_file(store.join(SYNC_MARK));
+        set_unmerged(data_dir)?;
     } else {
         not_whole(data_dir, rocks::signs_of_bad_copy(&store))?;
     }

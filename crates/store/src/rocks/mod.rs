@@ -14,6 +14,7 @@
 //! | `compaction` | removes all deleted contents from the files |
 //! | `records`, `codec` | implements [`Records`](super::Records); their encoding |
 //! | `backup`, `verify` | copies the store at one moment; checks a copy |
+//! | `replaced` | reads the records of a store that a restore has replaced |
 //! | `copies` | recognises a store that was copied in part, or over another |
 //!
 //! **Where reads run.** A record is read on the caller's thread. Nearly all reads find their key in a memtable or the
@@ -33,6 +34,7 @@ mod garbage;
 mod open;
 mod options;
 mod records;
+mod replaced;
 mod reserve;
 mod sync_mark;
 #[cfg(test)]
@@ -54,6 +56,7 @@ use super::stage::{Scan, Stage};
 use waystation_observe::metrics::StoreMetrics;
 
 pub use options::RocksOptions;
+pub use replaced::ReplacedStore;
 pub use sync_mark::Opening;
 pub use verify::Verification;
 

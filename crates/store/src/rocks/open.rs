@@ -74,7 +74,7 @@ pub(super) fn open_read_only(path: &Path, own: &RocksOptions) -> Result<Database
 }
 
 /// Whether the store has a format marker. Fails if that names another format than [`FORMAT`].
-fn has_format_marker(path: &Path, database: &Database) -> Result<bool, StoreError> {
+pub(super) fn has_format_marker(path: &Path, database: &Database) -> Result<bool, StoreError> {
     match database.format().map_err(|error| translate_error(path, &error))? {
         Some(format) if format == FORMAT.to_string().as_bytes() => Ok(true),
         Some(format) => Err(wrong_format(path, &String::from_utf8_lossy(&format))),

@@ -114,7 +114,8 @@ pub struct Tenant {
 /// The facts about its store that a node saves in its data directory for its next run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastUse {
-    pub(super) store_id: String,
+    /// The id of the store.
+    pub store_id: String,
     pub(super) fingerprints: Vec<String>,
     pub(super) term: Term,
 }
