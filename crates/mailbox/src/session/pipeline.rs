@@ -86,7 +86,7 @@ pub struct Turn {
 struct Order {
     /// Whether a request does work that must precede its put. Meanwhile no other starts.
     is_preparing: AtomicBool,
-    /// Whether expired blobs had to make room for a new one. Until all running requests have ended, no other starts,
+    /// Whether a blob has found no room at its first attempt. Until all running requests have ended, no other starts,
     /// and blobs are stored one after the other.
     is_held: Arc<AtomicBool>,
     /// Number of requests that have ended.
@@ -224,9 +224,13 @@ impl Stream for Pipeline {
                 let _ = work.poll_unpin(context);
             }
         }
-        // This comes last: above, the work before a put may have ended, for which the next requests wait.
+        if let Some(order) = this.order.as_deref().filter(|_| running.is_empty()) {
+            order.is_held.store(false, Ordering::Relaxed);
+        }
+        // This comes last: above, the work before a put may have ended, for which the next requests wait. A put that
+        // has timed out can still set `is_held`, which must not stop a pipeline that nothing would wake.
         while !this.exclusive
-            && this.order.as_deref().is_none_or(Order::may_start)
+            && (running.is_empty() || this.order.as_deref().is_none_or(Order::may_start))
             && let Some(Job { exclusive, work }) = this.queue.pop_front_if(|next| !next.exclusive || running.is_empty())
         {
             this.exclusive = exclusive;
@@ -239,11 +243,8 @@ impl Stream for Pipeline {
         this.exclusive = false;
         this.jobs -= 1;
         this.bytes -= bytes;
-        if let Some(Order { is_held, ended, has_ended, .. }) = this.order.as_deref() {
+        if let Some(Order { ended, has_ended, .. }) = this.order.as_deref() {
             ended.fetch_add(1, Ordering::Relaxed);
-            if is_held.load(Ordering::Relaxed) {
-                is_held.store(!running.is_empty(), Ordering::Relaxed);
-            }
             has_ended.notify_waiters();
         }
         if let Some(is_full) = &this.is_full {

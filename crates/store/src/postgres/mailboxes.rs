@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -32,8 +32,7 @@ impl Mailboxes for PostgresStore {
         self.put_once(&blob, quota, at).await
     }
 
-    /// Puts that have started cannot be held, so one that fits may overtake one that must be repeated. Other nodes
-    /// write too, so no tail is known.
+    /// Other nodes write too, so no tail is known.
     async fn put_in_order(
         &self,
         blob: &NewBlob,
@@ -41,15 +40,9 @@ impl Mailboxes for PostgresStore {
         at: Moment,
         is_held: Arc<AtomicBool>,
     ) -> Result<Option<(Put, Option<Tail>)>, StoreError> {
-        if is_held.load(Ordering::Relaxed) {
-            return Ok(None);
-        }
-        let put = self.put_once(blob, quota, at).await?;
-        if matches!(put, Put::Refused(_)) {
-            is_held.store(true, Ordering::Relaxed);
-            return Ok(None);
-        }
-        Ok(Some((put, None)))
+        let put = self.checked(blob.clone(), self.progress.expiry_of(blob, at), quota, at)?;
+        let put = self.database.write(Lane::Of(blob.mailbox), PutBlob { is_held: Some(is_held), ..put }).await?;
+        Ok((!matches!(put, Put::Refused(_))).then_some((put, None)))
     }
 
     async fn page(
@@ -374,6 +367,6 @@ impl PostgresStore {
     /// The request for a blob whose parts are within their limits.
     fn checked(&self, blob: NewBlob, expires: Option<Millis>, quota: Quota, at: Moment) -> Result<PutBlob, StoreError> {
         check_sizes(&blob.header, &blob.receipt, &blob.body)?;
-        Ok(PutBlob { blob, expires, quota, at, may_reclaim: !self.clock_check.may_be_ahead(at.now) })
+        Ok(PutBlob { blob, expires, quota, at, may_reclaim: !self.clock_check.may_be_ahead(at.now), is_held: None })
     }
 }

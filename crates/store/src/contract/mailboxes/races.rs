@@ -119,6 +119,17 @@ pub(super) async fn puts_to_a_mailbox_are_stored_in_the_order_in_which_they_star
             store.put_in_order(&numbered("m", id), quota, at(NOW), Clone::clone(&is_held)).await.unwrap().is_none()
         );
     }
+    // Nor may short blobs that are on their way already, in the same batch or in a later one.
+    let (is_held, quota) = (std::sync::Arc::default(), Quota { bytes: Some(10_000), ..Quota::UNLIMITED });
+    let long = NewBlob { body: vec![0; 10_000].into(), ..numbered("full", 0) };
+    let blobs: Vec<_> = std::iter::once(long).chain((1..300).map(|id| numbered("full", id))).collect();
+    let puts = blobs.iter().map(|blob| store.put_in_order(blob, quota, at(NOW), Clone::clone(&is_held)));
+    let mut puts: Vec<_> = puts.map(futures::future::maybe_done).collect();
+    for put in &mut puts {
+        let _ = futures::poll!(put);
+    }
+    join_all(puts).await;
+    assert!(read_all(&*store, "full", ALL, at(NOW)).await.is_empty());
 }
 
 pub(super) async fn counts_stay_right_under_concurrent_changes_of_all_kinds<B: Backend>() {

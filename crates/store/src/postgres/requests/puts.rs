@@ -1,5 +1,9 @@
 //! Puts and imports: `put_v1`.
 
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use tokio_postgres::Row;
 
 use super::columns::{self, Columns, number, small};
@@ -16,6 +20,8 @@ pub struct PutBlob {
     pub at: Moment,
     /// Whether expired blobs may be deleted to make room.
     pub may_reclaim: bool,
+    /// The flag of [`Mailboxes::put_in_order`](crate::Mailboxes::put_in_order).
+    pub is_held: Option<Arc<AtomicBool>>,
 }
 
 /// A blob to import.
@@ -47,7 +53,11 @@ impl Request for PutBlob {
                 "stored" => Put::Stored(put.known_id(&row)?),
                 "duplicate" => Put::Duplicate(put.known_id(&row)?),
                 "tombstone" => Put::Tombstone,
-                refusal => Put::Refused(exceeded(refusal)?),
+                refusal => {
+                    // A mailbox's batches run one after the other, so the next one sees this.
+                    put.is_held.iter().for_each(|is_held| is_held.store(true, Ordering::Relaxed));
+                    Put::Refused(exceeded(refusal)?)
+                }
             })
         };
         batch.iter().zip(rows).map(answer).collect()
@@ -92,7 +102,8 @@ impl PutBlob {
 
 fn call<'a>(puts: impl Iterator<Item = &'a PutBlob> + Clone, imports: Option<&'a [ImportBlob]>) -> Call<'a> {
     let blobs = || puts.clone().map(|put| &put.blob);
-    let limits = |of: fn(&Quota) -> Option<u64>| puts.clone().map(move |put| of(&put.quota).map_or(i64::MAX, number));
+    let quotas = quotas_in_order(puts.clone());
+    let limits = |of: fn(&Quota) -> Option<u64>| quotas.iter().map(move |quota| of(quota).map_or(i64::MAX, number));
     Call::new("put_v1")
         .array(blobs().map(|blob| blob.mailbox))
         .array(blobs().map(|blob| columns::message(blob.message)))
@@ -117,6 +128,25 @@ fn call<'a>(puts: impl Iterator<Item = &'a PutBlob> + Clone, imports: Option<&'a
         .array(puts.clone().map(|put| columns::now(put.at)))
         .array(puts.clone().map(|put| columns::horizon(put.at)))
         .array(puts.clone().map(|put| put.may_reclaim))
+}
+
+/// Returns the quota for each put of a batch, lowered so that no put is stored after an earlier one of its caller has
+/// been refused. The database cannot hold a put back, so each is charged for the earlier ones to its mailbox.
+fn quotas_in_order<'a>(puts: impl Iterator<Item = &'a PutBlob>) -> Vec<Quota> {
+    let mut ahead = HashMap::new();
+    let quota = |put: &PutBlob| {
+        let Some(is_held) = &put.is_held else { return put.quota };
+        if is_held.load(Ordering::Relaxed) {
+            return Quota { blobs: Some(0), ..put.quota };
+        }
+        let (charged, ceiling) = ahead.entry((Arc::as_ptr(is_held), put.blob.mailbox)).or_insert((0, u64::MAX));
+        *ceiling = put.quota.total_bytes.min(*ceiling);
+        let earlier = std::mem::replace(charged, *charged + charge(put.blob.body.len()));
+        let lower = |limit: u64| limit.saturating_sub(earlier);
+        let (bytes, sender_bytes) = (put.quota.bytes.map(lower), put.quota.sender_bytes.map(lower));
+        Quota { bytes, sender_bytes, total_bytes: lower(*ceiling), ..put.quota }
+    };
+    puts.map(quota).collect()
 }
 
 fn exceeded(outcome: &str) -> Result<QuotaExceeded, Failure> {
