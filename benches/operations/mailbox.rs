@@ -49,7 +49,7 @@ async fn connect(node: &Node, key: Option<&SigningKey>) -> anyhow::Result<Socket
                 "signature": signature, "timestamp": timestamp,
             })
         }
-        None => json!({"type": "Handshake", "client_id": hex::encode(nonce)}),
+        None => json!({"type": "Handshake", "client_id": hex::encode(nonce), "to_keys": true}),
     };
     let mut socket = Socket::open(node, "/").await?;
     send(&mut socket, &handshake).await?;

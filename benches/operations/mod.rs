@@ -28,6 +28,7 @@ pub enum Operation {
     FirstVisit,
     SignedVisit,
     UnsignedVisit,
+    FirstStore,
     Store,
     Fetch,
     FirstRegistration,
@@ -40,10 +41,11 @@ pub enum Operation {
 impl Operation {
     /// In the order in which they must run: `FirstVisit` binds the names of mailboxes to keys, `Fetch` gets the blobs of
     /// `Store`, and `Return` has the vaults of `FirstRegistration`.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::FirstVisit,
         Self::SignedVisit,
         Self::UnsignedVisit,
+        Self::FirstStore,
         Self::Store,
         Self::Fetch,
         Self::FirstRegistration,
@@ -58,6 +60,7 @@ impl Operation {
             Self::FirstVisit => "first signed visit of a key",
             Self::SignedVisit => "signed visit to an empty mailbox",
             Self::UnsignedVisit => "unsigned visit to an empty mailbox",
+            Self::FirstStore => "first blob for a new key",
             Self::Store => "store into an empty mailbox",
             Self::Fetch => "visit that fetches a blob",
             Self::FirstRegistration => "a vault's first registration",
@@ -79,8 +82,7 @@ pub struct Runner<'a> {
 
 impl<'a> Runner<'a> {
     pub fn new(cluster: &'a Cluster, meter: Meter<'a>, repeats: usize) -> anyhow::Result<Self> {
-        let key = |_| SigningKey::from_seed(&rand::random()).ok().context("cannot make a key");
-        Ok(Self { cluster, meter, keys: (0..repeats).map(key).collect::<Result<_, _>>()? })
+        Ok(Self { cluster, meter, keys: new_keys(repeats)? })
     }
 
     /// Returns the mean cost of an operation. Visitors, vaults and TURN clients connect and leave each time. Senders,
@@ -96,6 +98,12 @@ impl<'a> Runner<'a> {
             }
             Operation::SignedVisit => self.repeat(TAIL, async |n| mailbox::visit(other(n), Some(&keys[n])).await).await,
             Operation::UnsignedVisit => self.repeat(TAIL, async |n| mailbox::visit(node(n), None).await).await,
+            Operation::FirstStore => {
+                let (mut senders, keys) =
+                    (try_join_all(nodes.iter().map(mailbox::sender)).await?, new_keys(keys.len())?);
+                self.repeat(SPREAD + TAIL, async |n| mailbox::store(&mut senders[n % nodes.len()], &keys[n]).await)
+                    .await
+            }
             Operation::Store => {
                 let mut senders = try_join_all(nodes.iter().map(mailbox::sender)).await?;
                 self.repeat(TAIL, async |n| mailbox::store(&mut senders[n % nodes.len()], &keys[n]).await).await
@@ -125,6 +133,10 @@ impl<'a> Runner<'a> {
         self.cluster.await_settled()?;
         self.meter.mean_cost(self.keys.len(), tail, once).await
     }
+}
+
+fn new_keys(count: usize) -> anyhow::Result<Vec<SigningKey>> {
+    (0..count).map(|_| SigningKey::from_seed(&rand::random()).ok().context("cannot make a key")).collect()
 }
 
 fn allocate_and_release(node: &Node, user: usize) -> anyhow::Result<()> {

@@ -53,7 +53,7 @@ pub async fn sender_to(
     Ok((socket, Box::new(Sender { heads: vec![head], contents: Contents::Raw { bytes } })))
 }
 
-/// Builds a handshake that proves `key` and asks for both extensions, as the JavaScript library does.
+/// Builds a handshake that proves `key`, asks for both extensions and writes to keys, as the JavaScript library does.
 pub fn handshake_with_proof(key: &Ed25519KeyPair) -> Value {
     let (nonce, now) = (rand::random::<[u8; 32]>(), Timestamp::now().as_second());
     let id = hex::encode(key.public_key());
@@ -65,6 +65,7 @@ pub fn handshake_with_proof(key: &Ed25519KeyPair) -> Value {
         "timestamp": now,
         "signature": hex::encode(key.sign(&[&nonce[..], &now.to_be_bytes()].concat())),
         "features": ["answers", "raw"],
+        "to_keys": true,
     })
 }
 

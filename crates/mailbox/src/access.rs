@@ -1,8 +1,9 @@
 //! Opens and closes sessions, and decides which of them may read a mailbox.
 //!
-//! A `client_id` is the hex of a public key. Once a client proves that key on any node, the id is *claimed*: only
-//! clients with that proof may read, acknowledge and purge its mailbox, and write to its devices. A routing token in a
-//! handshake with a proof belongs to the proven key. Without the proof, a client under a claimed name may only send.
+//! A `client_id` is the hex of a public key. Once a client proves that key on any node, or a sender
+//! [writes to the key](crate::recipients), the id is *claimed*: only clients that prove the key may read, acknowledge
+//! and purge its mailbox, and write to its devices. A routing token in a handshake with a proof belongs to the proven
+//! key. Without the proof, a client under a claimed name may only send.
 //! With `RELAY_REQUIRE_PROOF`, a client without a proof may only send even if its name is unclaimed.
 //!
 //! Ids and tokens are claimed separately, and an id takes precedence: otherwise anyone could claim another client's id
@@ -37,7 +38,7 @@ const NONCE_MEMORY: Duration = Duration::from_secs(TIME_SKEW_SECS + 60);
 
 /// Timeout and retry delay for the first check of which key owns a name. The timeout is long enough for a new node to
 /// join its cluster, even on a busy machine. After the timeout, the session may only send until a later check succeeds.
-const OWNER_TIMEOUT: Duration = Duration::from_secs(10);
+pub const OWNER_TIMEOUT: Duration = Duration::from_secs(10);
 const OWNER_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Retry delays of later checks for one session, from first to longest. Each asks once.
@@ -106,7 +107,8 @@ impl AccessControl {
         let metrics = &self.context.metrics.mailbox;
         metrics.sessions_opened.inc();
         metrics.sessions.inc();
-        if session.send(handshake_ack(&session, self.context.client_limits(session.channel.is_sealed()))) {
+        let limits = self.context.client_limits(session.channel.is_sealed());
+        if session.send(handshake_ack(&session, limits, self.context.store_id())) {
             metrics.sent.inc();
         }
         {
@@ -235,7 +237,7 @@ impl AccessControl {
 
     /// Returns whether a key owns a name, in this cluster or a federated one; `None` if that is unknown after
     /// `timeout`. It asks at least once.
-    async fn is_claimed(&self, principal: &Principal, timeout: Duration) -> Option<bool> {
+    pub async fn is_claimed(&self, principal: &Principal, timeout: Duration) -> Option<bool> {
         // If a federated cluster does not answer, assume that it has no key for the name. Its link may recover without
         // reconnecting, so force a resync: the cluster is then asked about all sessions before any of its blobs is
         // read.

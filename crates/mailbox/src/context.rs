@@ -1,8 +1,8 @@
 //! Settings, clock, metrics, tasks and cluster that all parts of the service share.
 
 use std::num::NonZeroU32;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::refusal::BlobRefusal;
 use waystation_cluster::Cluster;
 use waystation_cluster::federation_api::{ClusterName, FederationClient};
-use waystation_config::{Config, Limits, MailboxConfig, Service};
+use waystation_config::{Config, Limits, MailboxConfig, Service, ServiceSet};
 use waystation_crypto::noise::MAX_FRAME_BYTES;
 use waystation_domain::clock::Millis;
 use waystation_domain::fair_share;
@@ -41,6 +41,10 @@ pub struct Context {
     pub throttle: Throttle,
     /// Whether `RELAY_SERVICES` has mailboxes.
     is_enabled: bool,
+    /// The services whose clients need a token.
+    pub admitted: Option<ServiceSet>,
+    /// The id by which clients know this node's store. See [`Context::store_id`].
+    pub store_id: OnceLock<String>,
     pub cluster: Cluster,
     pub metrics: Arc<Metrics>,
     pub supervisor: Supervisor,
@@ -96,6 +100,8 @@ impl Context {
             budget,
             throttle,
             is_enabled: config.services.has(Service::Mailbox),
+            admitted: config.auth.as_ref().map(|auth| auth.services),
+            store_id: OnceLock::new(),
             cluster,
             metrics,
             alarm: Alarm::new(&supervisor),
@@ -141,6 +147,12 @@ impl Context {
             // A sender had better learn at once of a file that can never fit, than fill the store with a part of it.
             attachment_bytes: attachment_bytes.min(room).min(subject_bytes.unwrap_or(u64::MAX)),
         }
+    }
+
+    /// Returns the id that tells a client whether the chunks which it has sent earlier are in this node's store. If the
+    /// store's own id could not be read, a random one makes the client send them again.
+    pub fn store_id(&self) -> &str {
+        self.store_id.get_or_init(|| hex::encode(rand::random::<[u8; 16]>()))
     }
 
     pub fn is_draining(&self) -> bool {

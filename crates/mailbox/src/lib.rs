@@ -11,6 +11,7 @@
 //! | `server/` | answers other nodes and federated clusters, and resyncs each new link |
 //! | `offload/` | moves blobs to federated clusters, and accepts blobs from them |
 //! | `push/` | wakes the device of a recipient by Web Push |
+//! | `recipients` | binds a mailbox to its key before the first blob for that key is stored |
 //! | `access` | opens sessions, and decides which of them may read a mailbox |
 //! | `parts` | creates the parts below |
 //! | `delivery/` | reads blobs from the nodes that store them, and sends them to recipients |
@@ -40,6 +41,7 @@ mod offload;
 mod parts;
 mod purges;
 mod push;
+mod recipients;
 mod refusal;
 mod refused_senders;
 mod senders;

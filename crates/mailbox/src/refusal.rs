@@ -58,7 +58,7 @@ refusals! {
 }
 
 refusals! {
-    /// The rate limit that a frame has exceeded. Vauchi's protocol has no answer to it.
+    /// The rate limit that a frame has exceeded. Vauchi's protocol has no answer to it, so its clients wait.
     pub enum RateRefusal {
         Client = "name", "RELAY_RATE_LIMIT";
         Address = "address", "RELAY_ADDRESS_RATE_LIMIT";
@@ -95,7 +95,13 @@ refusals! {
         DiskFull = "disk_full";
         StoreFailed = "store";
         Overloaded = "overloaded";
-        /// No node could say which key owns the session's name.
+        /// The client cannot be told to retry, and no more of its requests may wait for their rate.
+        TooManyWaiting = "too_many_waiting", "RELAY_RATE_LIMIT";
+        /// A query names too many recovery proofs, or those that it finds do not fit into a frame.
+        QuerySize = "query_size";
+        /// The blob was written to a key, but another client has bound that id as its routing token.
+        NotAKey = "not_a_key";
+        /// No node could say which key owns the name of the session, or of the recipient.
         AccessUnknown = "access_unknown";
         /// A store has not confirmed a purge, and the purge cannot be recorded for later because there are too many
         /// records.
@@ -114,7 +120,9 @@ refusals! {
         /// The blob, the attachment or the refused sender that a request names does not exist.
         NotFound = "not_found";
         TooManyRefused = "refused_senders";
-        /// A node that may have the blob, or the list of refused senders, has not answered.
+        /// The sender to refuse has no token, no proven key and no `sender_id`.
+        Anonymous = "anonymous";
+        /// A node that may have the blob, the recovery proof or the list of refused senders has not answered.
         NoAnswer = "no_answer";
     }
 }
@@ -167,9 +175,12 @@ impl From<BlobRefusal> for Reason {
             Why::PushEndpoint => Self::EndpointRefused,
             Why::PushKeyUnknown | Why::NoAnswer => Self::Unavailable,
             Why::NotFound => Self::NotFound,
-            Why::Overloaded | Why::PushBacklog => Self::RateLimited,
+            Why::Overloaded | Why::PushBacklog | Why::TooManyWaiting => Self::RateLimited,
+            Why::NotAKey => Self::NotAKey,
+            Why::Anonymous => Self::Anonymous,
             Why::TooManyRefused => Self::TooManyRefused,
-            Why::Size | Why::RevocationSize | Why::ProofSize | Why::Recipients | Why::AttachmentSize => Self::TooLarge,
+            Why::Size | Why::RevocationSize | Why::ProofSize | Why::QuerySize => Self::TooLarge,
+            Why::Recipients | Why::AttachmentSize => Self::TooLarge,
             Why::AttachmentsOff => Self::Unsupported,
             Why::OutOfOrder => Self::OutOfOrder,
             Why::Unproven => Self::NotOwner,

@@ -112,6 +112,7 @@ impl MailboxService {
             // The clock may not be set yet: the first sweep compares it.
             parts.store.blobs.set_clock_check(None);
             parts.store.count().await;
+            parts.store.load_id().await.unwrap_or_else(|error| context.store_failed("id", &error));
             if let Some(run) = previous_run {
                 parts
                     .store
@@ -151,6 +152,8 @@ impl MailboxService {
             context.run("mailbox clock", async move { tokio::join!(purges.watch_clock(), nodes.watch_clocks()).0 });
             let purges = parts.purges.clone();
             context.cluster.claims.on_rebound(Arc::new(move |principal, key| purges.owner_changed(principal, key)));
+            let recipients = connections.recipients.clone();
+            context.cluster.claims.on_rebound(Arc::new(move |principal, key| recipients.owner_changed(principal, key)));
             let access = access.clone();
             context.cluster.claims.on_rebound(Arc::new(move |principal, key| access.owner_changed(principal, key)));
         })
@@ -302,13 +305,13 @@ impl MailboxService {
         self.inner.parts.senders.purge_step(senders, from, dry_run).await
     }
 
-    /// Purges a mailbox on all nodes on the operator's behalf, without a check of access. Returns the number of deleted
-    /// blobs on the nodes that answered in time. The others purge it later.
+    /// Purges a mailbox on all nodes on the operator's behalf, without a check of access. The nodes and regions that
+    /// do not answer in time purge it later.
     ///
     /// # Errors
     /// When the purge must be repeated. Some blobs may be deleted by then.
-    pub fn purge_everywhere(&self, mailbox: MailboxKey) -> BoxFuture<'_, Result<u64, PurgeError>> {
-        Box::pin(async move { self.inner.parts.purges.purge(purges::Subject::Mailbox(mailbox), None).await })
+    pub fn purge_everywhere(&self, mailbox: MailboxKey) -> BoxFuture<'_, Result<purges::Erased, PurgeError>> {
+        Box::pin(async move { self.inner.parts.purges.purge_for_operator(mailbox).await })
     }
 
     /// Erases what all regions hold under a name, and under the other names of its `key`.

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use serde_json::json;
 
+use crate::support::application::{Application, handshake, update};
 use crate::support::backends::{apply, on_both_backends};
 use crate::support::mailbox::{device_message, frame};
 use crate::support::metrics::{count, counter_is};
@@ -15,13 +16,13 @@ async fn a_frame_above_the_limit_is_dropped_and_one_far_above_it_closes_the_conn
     let node = TestNode::start(&[("RELAY_MAX_MESSAGE_SIZE", "2048")]).await;
     let mut client = TestMailbox::plain(node.public, &id('a')).await;
     let sized = |bytes: usize| {
-        let update = |pad: usize| {
+        let padded = |pad: usize| {
             frame(
                 "m",
                 &json!({"type": "EncryptedUpdate", "recipient_id": id('b'), "ciphertext": [], "pad": "x".repeat(pad)}),
             )
         };
-        update(bytes - update(0).len())
+        padded(bytes - padded(0).len())
     };
     client.send_bytes(sized(2048)).await;
     client.expect_status("m", "Stored").await;
@@ -161,8 +162,8 @@ async fn too_long_names_are_refused() {
     client.store(&most, &most, b"x").await;
     client.update("1", &more, b"x").await;
     client.expect_status("1", "Failed").await;
-    let update = json!({"type": "EncryptedUpdate", "recipient_id": "b", "sender_id": more, "ciphertext": []});
-    client.send_message("2", &update).await;
+    let named = json!({"type": "EncryptedUpdate", "recipient_id": "b", "sender_id": more, "ciphertext": []});
+    client.send_message("2", &named).await;
     client.expect_status("2", "Failed").await;
     client.send_message("3", &device_message(&id('a'), "", &more, 1)).await;
     client.expect_status("3", "Failed").await;
@@ -221,10 +222,10 @@ async fn the_messages_for_one_device_are_limited() {
 #[tokio::test]
 async fn messages_have_a_rate_limit_and_acknowledgments_have_none() {
     let node = TestNode::start(&[("RELAY_RATE_LIMIT", "60")]).await;
-    let mut client = TestMailbox::plain(node.public, &id('a')).await;
+    let mut client = Application::idle(node.public, handshake(&id('a'))).await;
     let limited = &node.node().metrics.mailbox.rate_limited;
     for n in 0..200 {
-        client.update(&n.to_string(), &id('b'), b"x").await;
+        client.send(&n.to_string(), &update(&id('b')), b"x").await;
     }
     let stored = node.node().metrics.mailbox.stored.clone();
     counter_is(|| stored.get() + limited.get(), 200).await;
@@ -247,11 +248,11 @@ async fn other_names_at_one_address_share_the_rate_of_the_address() {
     let node = TestNode::start(&[("RELAY_ADDRESS_RATE_LIMIT", "40"), ("RELAY_RATE_LIMIT", "20")]).await;
     let mut clients = Vec::new();
     for name in ['a', 'b', 'c'] {
-        clients.push(TestMailbox::plain(node.public, &id(name)).await);
+        clients.push(Application::idle(node.public, handshake(&id(name))).await);
     }
     for (index, client) in clients.iter_mut().enumerate() {
         for n in 0..20 {
-            client.update(&format!("{index}.{n}"), &id('f'), b"x").await;
+            client.send(&format!("{index}.{n}"), &update(&id('f')), b"x").await;
         }
     }
     let metrics = &node.node().metrics.mailbox;
@@ -273,12 +274,14 @@ async fn a_client_may_use_its_own_rate_although_that_of_its_address_is_lower() {
 #[tokio::test]
 async fn recovery_messages_have_a_rate_limit_of_their_own() {
     let node = TestNode::start(&[("RELAY_RECOVERY_RATE_LIMIT", "3")]).await;
-    let mut client = TestMailbox::plain(node.public, &id('a')).await;
+    let mut client = Application::idle(node.public, handshake(&id('a'))).await;
+    let query = json!({"type": "RecoveryProofQuery", "key_hashes": []});
     for _ in 0..3 {
-        client.settle().await;
+        client.send("q", &query, b"").await;
+        client.expect("RecoveryProofResponse").await;
     }
-    client.send_message("q", &json!({"type": "RecoveryProofQuery", "key_hashes": []})).await;
-    assert_eq!(client.purge().await, 0);
+    client.is_refused(&query, b"", "rate_limited").await;
+    client.store("m", &id('b'), b"x").await;
     counter_is(|| node.node().metrics.mailbox.rate_limited.get(), 1).await;
 }
 

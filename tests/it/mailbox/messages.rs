@@ -206,6 +206,25 @@ async fn messages_between_devices_are_delivered_by_version_and_deleted_when_ackn
     first.settle().await;
 }
 
+#[tokio::test]
+async fn a_query_for_recovery_proofs_is_answered_in_full_or_refused() {
+    let node = TestNode::start(&[("RELAY_SEND_QUEUE_BYTES", "131072"), ("RELAY_MAX_MESSAGE_SIZE", "65536")]).await;
+    let mut client = TestMailbox::plain(node.public, &id('a')).await;
+    let hashes = Vec::from_iter((0..501).map(|number| format!("{number:064x}")));
+    for number in [69, 70, 71] {
+        let proof = json!({"type": "RecoveryProofStore", "key_hash": hashes[number], "proof_data": vec![200; 8000]});
+        client.send_message("r", &proof).await;
+        client.expect_status("r", "Stored").await;
+    }
+    let query = |count: usize| json!({"type": "RecoveryProofQuery", "key_hashes": hashes[..count]});
+    client.send_message("q", &query(70)).await;
+    assert_eq!(client.expect_type("RecoveryProofResponse").await["payload"]["proofs"][0]["key_hash"], hashes[69]);
+    for too_many in [72, 501] {
+        client.send_message("q", &query(too_many)).await;
+        client.expect_status("q", "Failed").await;
+    }
+}
+
 #[apply(on_both_backends)]
 #[tokio::test]
 async fn recovery_proofs_are_replaced_found_and_purged() {

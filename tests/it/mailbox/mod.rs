@@ -10,6 +10,7 @@ mod evacuation; // blobs of a node that is removed
 mod evacuation_order; // recipients that read while their blobs move
 mod groups; // one frame for many mailboxes, and chains of blobs
 mod inline; // blobs that travel with their announcement
+mod keys; // blobs for a key that has never connected
 mod late_acks; // acknowledgments while the node that stores the blob is away
 mod lifetimes; // blobs that expire when their sender says
 mod limits; // sizes, quotas, rates and lifetimes
@@ -28,4 +29,5 @@ mod sessions; // how connections begin, deliver and end
 mod shares; // the room that senders leave to each other
 mod strangers; // purges and acknowledgments under a name that another key has bound elsewhere
 pub mod torture; // kills at random moments, and full disks
+mod waiting; // clients that cannot be told to retry
 mod wrong_clocks; // nodes whose clock is or was ahead

@@ -62,6 +62,22 @@ async fn a_repeat_with_the_same_key_is_one_message_at_any_node_and_from_any_addr
 
 #[apply(on_both_backends)]
 #[tokio::test]
+async fn other_contents_under_a_used_key_arrive_and_so_does_a_post_to_an_id_in_capitals() {
+    let node = TestNode::start(&[]).await;
+    let mut recipient = Application::idle(node.public, handshake(&id('b'))).await;
+    for (to, body) in [('b', "paid"), ('b', "shipped"), ('B', "delivered")] {
+        for _ in 0..2 {
+            post(node.public, &id(to)).header("idempotency-key", "order").body(body).send().await.expect(201);
+        }
+        let blob = recipient.expect_blob(body.as_bytes()).await.id;
+        let ack = json!({"type": "Acknowledgment", "message_id": blob, "status": "ReceivedByRecipient"});
+        recipient.send("a", &ack, b"").await;
+        recipient.ping().await;
+    }
+}
+
+#[apply(on_both_backends)]
+#[tokio::test]
 async fn a_blob_outlives_a_kill_right_after_its_answer() {
     let node = RestartableNode::cluster_of(1, &[]).remove(0);
     let mut process = node.start().await;

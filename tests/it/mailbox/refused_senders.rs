@@ -5,12 +5,12 @@ use waystation::domain::mailbox::MailboxKey;
 
 use crate::admission::{SECRET, token};
 use crate::support::admin::printed;
-use crate::support::application::{Application, handshake};
+use crate::support::application::{Application, handshake, update};
 use crate::support::backends::{apply, on_both_backends};
 use crate::support::cluster::{all_meet, all_settle};
 use crate::support::mailbox::{proof, proven_id, with};
 use crate::support::regions::Regions;
-use crate::support::{Socket, TestNode, id, on_disk, until, until_async};
+use crate::support::{Socket, TestNode, http, id, on_disk, until, until_async};
 
 const OWNER: u8 = 1;
 const PEST: u8 = 2;
@@ -113,6 +113,47 @@ async fn only_the_owner_refuses_and_only_for_a_blob_in_its_mailbox() {
         neighbour.is_refused(&wrong, b"", "malformed").await;
     }
     assert_eq!(waiting(&node).await.1, [PEST]);
+}
+
+#[apply(on_both_backends)]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refusal_spares_the_neighbours_of_a_sender_without_a_key() {
+    const NAMELESS: u8 = 4;
+    let nodes = TestNode::cluster(2, &[]).await;
+    all_settle(&nodes).await;
+    let post = async |node: usize, name: &str, seed: u8| {
+        let path = format!("/v1/mailboxes/{}?sender_id={name}", proven_id(OWNER));
+        http(nodes[node].public, "POST", &path).body(vec![seed]).send().await.expect(201);
+    };
+    let write_all = async |node| {
+        for (name, seed) in [("advertiser", PEST), ("bank", FRIEND), ("", NAMELESS)] {
+            post(node, name, seed).await;
+        }
+    };
+    write_all(0).await;
+    post(1, "advertiser", PEST).await;
+    let ((blobs, seeds), mut owner) = (waiting(&nodes[1]).await, user(&nodes[1], OWNER).await);
+    let refusal = |seed| refusal_of(&blobs[seeds.iter().position(|of| *of == seed).unwrap()]);
+    owner.is_refused(&refusal(NAMELESS), b"", "anonymous").await;
+    ask(&mut owner, &refusal(PEST)).await;
+    write_all(1).await;
+    let mut seeds = waiting(&nodes[0]).await.1;
+    seeds.sort_unstable();
+    assert_eq!(seeds, [FRIEND, FRIEND, NAMELESS, NAMELESS]);
+}
+
+#[tokio::test]
+async fn a_key_does_not_get_around_a_refusal_by_the_names_that_it_gives() {
+    for routing_token in [None, Some(id('7'))] {
+        let node = TestNode::start(&[]).await;
+        let mut pest = Application::idle(node.public, with(proof(PEST), json!({"routing_token": routing_token}))).await;
+        for name in ["", "another"] {
+            pest.send(name, &with(update(&proven_id(OWNER)), json!({"sender_id": name})), &[PEST]).await;
+            pest.expect_stored(name).await;
+        }
+        refuse_first(&node).await;
+        assert!(drops(&node).await && node.count_blobs() == 0);
+    }
 }
 
 #[tokio::test]

@@ -37,8 +37,8 @@ pub const MAX_PAYLOAD_BYTES: usize = 256 << 10;
 /// Limit of mailboxes that one client writes to.
 pub const MAX_MAILBOXES: usize = 1_000_000;
 
-/// Time-out of a blob's answer. A relay never answers a blob that it drops because of a rate limit, and an
-/// overloaded node may answer seven seconds late.
+/// Time-out of a blob's answer. A blob over a rate limit is answered late or never, and an overloaded node may
+/// answer seven seconds late.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The parameters of a run.

@@ -213,6 +213,9 @@ impl Bindings {
         attempt: &Bytes,
         until: Millis,
     ) -> Result<bool, StoreError> {
+        if until == Millis(0) {
+            return Ok(true);
+        }
         let hash = waystation_domain::digest(&[&[principal.kind.byte()], principal.name.as_bytes(), nonce]);
         let key = Bytes::from([RecordKind::Nonce.prefix().as_bytes(), &hash].concat());
         if self.records.put_new(key.clone(), Record::until(attempt.clone(), until), time::now()).await? {

@@ -42,6 +42,14 @@ pub struct Proof {
     pub nonce_until: Millis,
 }
 
+impl Proof {
+    /// Stands in for a proof where the name is the key itself, which no other key could own. Its nonce is not recorded.
+    #[must_use]
+    pub fn of_own_name(key: Bytes) -> Self {
+        Self { key, nonce: rand::random::<[u8; 16]>().to_vec().into(), nonce_until: Millis(0) }
+    }
+}
+
 /// Why a claim was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ClaimError {

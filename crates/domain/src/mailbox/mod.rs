@@ -59,6 +59,12 @@ impl MessageKey {
         Self::of_parts(&[b"user's message", &user.0, &self.0])
     }
 
+    /// The key of this message if it has these contents, so that other contents under the same id are no repeat.
+    #[must_use]
+    pub fn of_contents(self, contents: &[u8]) -> Self {
+        Self::of_parts(&[b"message with contents", &self.0, contents])
+    }
+
     fn of_parts(parts: &[&[u8]]) -> Self {
         let [a, b, c, d, e, f, g, h, ..] = digest(parts);
         Self([a & 0x3f, b, c, d, e, f, g, h])

@@ -30,9 +30,10 @@ struct Parameters {
     sender_id: String,
     ttl_secs: Option<NonZeroU64>,
     wake: Option<String>,
+    to_key: Option<String>,
 }
 
-/// Stores the blob, and answers 201 once it is durable. A repeat with the same `Idempotency-Key` gets 201 too.
+/// Stores the blob, and answers 201 once it is durable. A repeat with its `Idempotency-Key` gets 201 too.
 pub async fn store(State(services): State<Services>, mut request: Request) -> Result<Response, Problem> {
     let Services { edge, gate, mailbox, .. } = &services;
     if !gate.passes(Service::Mailbox) {
@@ -41,10 +42,11 @@ pub async fn store(State(services): State<Services>, mut request: Request) -> Re
     rate::charge(edge, &mut request, Admission::request)
         .map_err(|limited| Failure::rate_limited(limited.retry_after))?;
     let Path(recipient_id) = request.extract_parts().await.map_err(|_| Reason::Malformed)?;
-    let Query(Parameters { sender_id, ttl_secs, wake }) =
+    let Query(Parameters { sender_id, ttl_secs, wake, to_key }) =
         request.extract_parts().await.map_err(|_| Reason::Malformed)?;
     let lifetime = ttl_secs.map(|seconds| Duration::from_secs(seconds.get()));
     let wakes = wake.as_deref().map_or(Ok(true), flag)?;
+    let to_key = to_key.as_deref().map_or(Ok(false), flag)?;
     let message_id = idempotency_key(request.headers())?;
     let address = ClientInfo::of(edge, request.extensions(), request.headers()).address;
     let account = account_of(edge, &request);
@@ -54,7 +56,7 @@ pub async fn store(State(services): State<Services>, mut request: Request) -> Re
             edge.refuse(Refused::TooBig, address);
         }
     })?;
-    let post = Post { address, subject, sender_id, recipient_id, message_id, body, lifetime, wakes };
+    let post = Post { address, subject, sender_id, recipient_id, to_key, message_id, body, lifetime, wakes };
     let is_charged = post.subject.is_none();
     let message_id = mailbox.post(post).await.inspect_err(|failure| {
         if is_charged && failure.reason == Reason::RateLimited {
@@ -96,6 +98,10 @@ impl From<Failure> for Problem {
             Reason::SenderShare => {
                 (StatusCode::CONFLICT, "your share of the mailbox or the store is full until blobs are fetched")
             }
+            Reason::NotAKey => (
+                StatusCode::CONFLICT,
+                "another client uses this id as its routing token, until the holder of the key connects",
+            ),
             Reason::TooLarge => {
                 (StatusCode::PAYLOAD_TOO_LARGE, "the body exceeds RELAY_MAX_MESSAGE_SIZE or 16 MiB: send it in parts")
             }
@@ -106,7 +112,7 @@ impl From<Failure> for Problem {
             Reason::Malformed => (
                 StatusCode::BAD_REQUEST,
                 "the mailbox must be 64 hex digits, sender_id and Idempotency-Key text of at most 256 bytes, \
-                 ttl_secs a whole number above 0, and wake true or false",
+                 ttl_secs a whole number above 0, and wake and to_key true or false",
             ),
             // These concern proofs, chains, devices and subscriptions, which exist only on a WebSocket.
             Reason::NotOwner
@@ -116,6 +122,7 @@ impl From<Failure> for Problem {
             | Reason::OutOfOrder
             | Reason::NotFound
             | Reason::TooManyRefused
+            | Reason::Anonymous
             | Reason::ClockSkew
             | Reason::InvalidProof
             | Reason::NonceReused => (StatusCode::FORBIDDEN, "you may not store this blob"),

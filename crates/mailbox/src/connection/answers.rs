@@ -54,12 +54,10 @@ impl Request<'_> {
         self.answer(Outcome::answer(pong));
     }
 
-    /// Discards the request. The client is told of the failure only if it has the extension `answers`.
-    pub(super) fn drop_with(self, failure: Failure) {
-        if self.session.wants_answers() {
-            let outcome = refusal_with_reason(self.id, failure);
-            self.answer(outcome);
-        }
+    /// Refuses the request for a reason that has been counted.
+    pub(super) fn fail_with(self, failure: Failure) {
+        let outcome = refusal_for(self.session, self.id, failure);
+        self.answer(outcome);
     }
 }
 
@@ -69,7 +67,9 @@ impl Connections {
         let metrics = &self.context.metrics;
         metrics.refuse(&metrics.mailbox.ignored, &why, None);
         metrics.mailbox.rejected.inc();
-        request.drop_with(Reason::from(why).into());
+        if request.session.wants_answers() {
+            request.fail_with(Reason::from(why).into());
+        }
     }
 
     /// Like [`Self::ignore`], for a frame that could not be decoded. The refusal carries the frame's message id, if the
@@ -120,11 +120,7 @@ impl Connections {
 
     /// Counts a request that has failed, and returns the answer `Failed`.
     pub(super) fn failed(&self, session: &Session, id: &str, why: BlobRefusal) -> Outcome {
-        let failure = self.count_failure(why);
-        match session.wants_answers() {
-            true => refusal_with_reason(id, failure),
-            false => Outcome::answer(acknowledgment(id, Status::Failed)),
-        }
+        refusal_for(session, id, self.count_failure(why))
     }
 
     /// Counts a failed request in the metrics, and returns the reason to give to its client.
@@ -152,6 +148,14 @@ impl Connections {
 /// Returns the message id to echo in a refusal, or an empty string if the client's id is too long.
 pub fn id_to_echo(id: &str) -> &str {
     if id.len() <= MAX_NAME_BYTES { id } else { "" }
+}
+
+/// Returns the answer `Failed`, with its reason if the client has asked for reasons.
+fn refusal_for(session: &Session, id: &str, failure: Failure) -> Outcome {
+    match session.wants_answers() {
+        true => refusal_with_reason(id, failure),
+        false => Outcome::answer(acknowledgment(id, Status::Failed)),
+    }
 }
 
 pub(super) fn refusal_with_reason(message_id: &str, failure: Failure) -> Outcome {

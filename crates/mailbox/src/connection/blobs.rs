@@ -13,6 +13,7 @@ use super::room::Wanted;
 use super::{Connections, Request};
 use crate::MAX_NAME_BYTES;
 use crate::local_store::{BlobHeader, Receipt};
+use crate::recipients::Binding;
 use crate::refusal::BlobRefusal;
 use crate::refused_senders::Verdict;
 use crate::session::{
@@ -37,10 +38,19 @@ pub(super) struct Upload {
     quota: Quota,
     begun: Instant,
     chained: Option<Chained>,
+    /// The binding of the recipient's key, if the blob has to wait for it.
+    binding: Option<Binding>,
 }
 
-impl Upload {
-    pub fn new(request: &Request<'_>, update: EncryptedUpdate<'_>, quota: Quota, chained: Option<Chained>) -> Self {
+impl Connections {
+    /// Prepares the blob of a request, and starts to bind its recipient if the client writes to keys.
+    pub(super) fn upload(
+        &self,
+        request: &Request<'_>,
+        update: EncryptedUpdate<'_>,
+        quota: Quota,
+        chained: Option<Chained>,
+    ) -> Upload {
         let Request { session, id, .. } = *request;
         let blob = NewBlob {
             mailbox: MailboxKey::blobs(&update.recipient_id),
@@ -52,11 +62,11 @@ impl Upload {
             body: update.ciphertext,
             lifetime: update.ttl_secs.map(|seconds| Duration::from_secs(seconds.get())),
         };
-        Self { id: id.into(), blob, wakes: update.wake.unwrap_or(true), quota, begun: Instant::now(), chained }
+        let binding = session.who.to_keys.then(|| self.recipients.bind(&update.recipient_id, blob.mailbox)).flatten();
+        let wakes = update.wake.unwrap_or(true);
+        Upload { id: id.into(), blob, wakes, quota, begun: Instant::now(), chained, binding }
     }
-}
 
-impl Connections {
     /// Handles an `EncryptedUpdate`, the message with which a client sends one blob.
     pub(super) fn update(
         self: &Arc<Self>,
@@ -68,7 +78,7 @@ impl Connections {
         if update.recipient_id.len() > MAX_NAME_BYTES || sender_id.len() > MAX_NAME_BYTES {
             return self.refuse(request, BlobRefusal::Name);
         }
-        let upload = Upload::new(&request, update, self.context.quota(), chained);
+        let upload = self.upload(&request, update, self.context.quota(), chained);
         self.store(request, upload);
     }
 
@@ -89,7 +99,7 @@ impl Connections {
         let sender_id = Some(revoked.sender_id.clone());
         let update = EncryptedUpdate { recipient_id, sender_id, ciphertext: message.encode(), ..Default::default() };
         let quota = Quota { bytes: None, sender_bytes: None, ..self.context.quota() };
-        let mut upload = Upload::new(&request, update, quota, None);
+        let mut upload = self.upload(&request, update, quota, None);
         upload.blob.receipt = Bytes::new();
         self.store(request, upload);
     }
@@ -110,6 +120,10 @@ impl Connections {
             && !turn.prepare(chained.is_intact()).await
         {
             Err(BlobRefusal::OutOfOrder)
+        } else if let Some(binding) = upload.binding.take()
+            && let Err(why) = turn.prepare(binding).await
+        {
+            Err(why)
         } else {
             self.put(session.who.origin(), upload.blob, upload.wakes, upload.quota, upload.begun, turn).await
         };
@@ -152,8 +166,8 @@ impl Connections {
         turn: Turn,
     ) -> Result<Stored, BlobRefusal> {
         let NewBlob { mailbox, rank, lifetime, .. } = blob;
-        if self.refused.may_refuse(mailbox, blob.from, &origin) {
-            match turn.prepare(Box::pin(self.refused.verdict(mailbox, blob.from, &origin))).await {
+        if self.refused.may_refuse(&blob, &origin) {
+            match turn.prepare(Box::pin(self.refused.verdict(&blob, &origin))).await {
                 Verdict::Allowed => {}
                 Verdict::Muted => wakes = false,
                 // The sender is answered `Stored`, so it does not learn that it is refused.

@@ -108,9 +108,13 @@ impl MailboxProtocol {
         }
         let who = Identity { subject: self.subject.take(), ..Identity::new(&handshake, key, self.address) };
         let origin = who.origin();
+        let bucket = origin.bucket(&who.routing_id);
         if origin.subject.is_none() {
-            let permit = self.shared.admission.client(origin.address, origin.bucket(&who.routing_id));
+            let permit = self.shared.admission.client(origin.address, bucket);
             self.permit = Some(permit.ok_or(HandshakeRefusal::FairShare)?);
+        }
+        if !handshake.features.answers {
+            self.waiting = self.shared.waiting_room.behind(bucket);
         }
         let Some(proof) = proof else {
             let channel = self.shared.offering_push(self.channel.clone());

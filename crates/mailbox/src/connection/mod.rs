@@ -19,8 +19,10 @@ mod refused_senders;
 mod room;
 #[cfg(test)]
 pub mod tests;
+mod waiting;
 
 use std::borrow::Cow;
+use std::future::poll_fn;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::task::{self, Poll};
@@ -41,6 +43,7 @@ use super::nodes::Nodes;
 use super::parts::Parts;
 use super::purges::Purges;
 use super::push::WebPush;
+use super::recipients::Recipients;
 use super::refusal::{FrameRefusal, HandshakeRefusal};
 use super::refused_senders::RefusedSenders;
 use super::session::{Chained, Channel, MailboxKind, Outcome, Pipeline, Session};
@@ -65,6 +68,7 @@ use answers::RefusalBudget;
 pub use post::Post;
 use rates::Rates;
 use room::Room;
+use waiting::{Waiting, WaitingRoom};
 
 /// Protocol state of one client connection.
 pub struct MailboxProtocol {
@@ -82,6 +86,8 @@ pub struct MailboxProtocol {
     challenge: Option<Box<[u8; NONCE_BYTES]>>,
     session: Arc<OnceLock<Arc<Session>>>,
     pipeline: Pipeline,
+    /// The requests that wait for the client's rate.
+    waiting: Option<Box<Waiting>>,
     refusals: RefusalBudget,
     /// Counts this connection against the client's fair share of the connections from its IP address.
     permit: Option<ClientPermit>,
@@ -100,7 +106,9 @@ pub struct Connections {
     delivery: Arc<Delivery>,
     push: Option<Arc<WebPush>>,
     pub rates: Rates,
+    waiting_room: WaitingRoom,
     pub room: Room,
+    pub recipients: Arc<Recipients>,
     refused: Arc<RefusedSenders>,
     attachments: Arc<Attachments>,
     admission: Arc<Admission>,
@@ -127,6 +135,7 @@ impl MailboxProtocol {
             challenge: None,
             session,
             pipeline: Pipeline::default(),
+            waiting: None,
             refusals: RefusalBudget::default(),
             permit: None,
         }
@@ -146,10 +155,19 @@ impl MailboxProtocol {
             (None, Incoming::Text(_)) => Err(FrameRefusal::Text),
         };
         match frame {
-            Ok(frame) => self.shared.handle(session, &mut self.pipeline, &frame, retry_after),
+            Ok(frame) => self.shared.accept(session, &mut self.pipeline, &mut self.waiting, &frame, retry_after),
             Err(why) => self.shared.ignore_frame(session, &mut self.pipeline, &[], why),
         }
-        if self.pipeline.has_room() { Step::Continue } else { Step::Wait(Box::pin(self.pipeline.wait_for_room())) }
+        match &self.waiting {
+            Some(waiting) if self.shared.context.throttle.is_overdrawn() => Step::Wait(waiting.ended()),
+            _ if self.pipeline.has_room() => Step::Continue,
+            _ => Step::Wait(Box::pin(self.pipeline.wait_for_room())),
+        }
+    }
+
+    /// Whether no request is left.
+    fn is_settled(&self) -> bool {
+        self.pipeline.is_settled() && self.waiting.is_none()
     }
 }
 
@@ -168,13 +186,7 @@ impl Protocol for MailboxProtocol {
 
     fn proceed(&mut self, context: &mut task::Context<'_>) {
         let Some(session) = self.session.get() else { return };
-        // Unfinished requests wake the connection's task.
-        while let Poll::Ready(Some(outcome)) = self.pipeline.poll_next_unpin(context) {
-            if outcome.is_charged {
-                self.refusals.charge(session);
-            }
-            self.shared.answer(session, outcome);
-        }
+        self.shared.advance(session, &mut self.pipeline, &mut self.waiting, &mut self.refusals, context);
         self.pipeline.take_stored(session.blobs).for_each(|stored| self.shared.announce(Some(stored)));
     }
 
@@ -194,7 +206,7 @@ impl Protocol for MailboxProtocol {
         let is_draining = self.shared.context.is_draining();
         match self.session.get() {
             Some(session) if self.shared.is_blocked(session.who.key) => Step::Close(BLOCKED.0, BLOCKED.1),
-            Some(_) if !self.pipeline.is_settled() => Step::Continue,
+            Some(_) if !self.is_settled() => Step::Continue,
             _ if is_draining => Step::Close(1012, "service restart"),
             Some(session) if session.idle() >= limits.idle_timeout => Step::Close(1000, "Idle timeout"),
             None if !self.greeted && self.opened.elapsed() >= limits.handshake_timeout => {
@@ -206,7 +218,7 @@ impl Protocol for MailboxProtocol {
 
     fn rest(&self) -> Option<Rest> {
         let context = &self.shared.context;
-        let session = self.session.get().filter(|_| self.pipeline.is_settled())?;
+        let session = self.session.get().filter(|_| self.is_settled())?;
         Some(context.alarm.rest(context.limits.idle_timeout.saturating_sub(session.idle())))
     }
 
@@ -223,17 +235,24 @@ impl Drop for MailboxProtocol {
     fn drop(&mut self) {
         let Some(session) = self.session.get() else { return };
         self.shared.access.close(session);
-        if self.pipeline.is_idle() {
+        let mut waiting = self.waiting.take().filter(|waiting| !waiting.is_empty());
+        if self.pipeline.is_idle() && waiting.is_none() {
             return;
         }
         // Requests are finished although the connection has closed.
-        let shared = self.shared.clone();
-        let session = session.clone();
-        let mut pipeline = std::mem::take(&mut self.pipeline);
+        let (shared, session) = (self.shared.clone(), session.clone());
+        let (mut pipeline, mut refusals) = (std::mem::take(&mut self.pipeline), std::mem::take(&mut self.refusals));
+        if let Some(waiting) = &waiting {
+            shared.waiting_room.leave(session.bucket, waiting);
+        }
         self.shared.context.supervisor.spawn_quiet(async move {
-            while let Some(outcome) = pipeline.next().await {
-                shared.answer(&session, outcome);
-            }
+            let _running = if waiting.is_some() { Some(shared.posts.read().await) } else { None };
+            let finished = poll_fn(|context| {
+                shared.advance(&session, &mut pipeline, &mut waiting, &mut refusals, context);
+                if pipeline.is_idle() && waiting.is_none() { Poll::Ready(()) } else { Poll::Pending }
+            });
+            finished.await;
+            shared.waiting_room.forget(session.bucket);
         });
     }
 }
@@ -276,7 +295,8 @@ impl Connections {
         require_noise: bool,
     ) -> Arc<Self> {
         let Parts { context, store, nodes, purges, acks, delivery, .. } = parts.clone();
-        let rates = Rates::new(&context);
+        let (rates, waiting_room) = (Rates::new(&context), WaitingRoom::new(&context));
+        let recipients = Recipients::new(context.clone(), access.clone(), store.records.clone());
         Arc::new(Self {
             access,
             noise,
@@ -289,7 +309,9 @@ impl Connections {
             delivery,
             push,
             rates,
+            waiting_room,
             room: Room::new(parts),
+            recipients,
             refused: parts.refused.clone(),
             attachments: parts.attachments.clone(),
             admission,
@@ -298,36 +320,77 @@ impl Connections {
         })
     }
 
+    /// Answers the requests that have ended, and starts those whose wait is over. The others wake the task.
+    fn advance(
+        self: &Arc<Self>,
+        session: &Arc<Session>,
+        pipeline: &mut Pipeline,
+        waiting: &mut Option<Box<Waiting>>,
+        refusals: &mut RefusalBudget,
+        context: &mut task::Context<'_>,
+    ) {
+        loop {
+            while let Poll::Ready(Some(outcome)) = pipeline.poll_next_unpin(context) {
+                if outcome.is_charged {
+                    refusals.charge(session);
+                }
+                self.answer(session, outcome);
+            }
+            if !self.resume(session, pipeline, waiting, context) {
+                return;
+            }
+        }
+    }
+
     /// Decodes a frame and adds its request to the connection's pipeline. The pipeline later yields the request's
-    /// outcome, which goes to [`Self::answer`].
+    /// outcome, which goes to [`Self::answer`]. Returns a time instead if the frame has to [wait](waiting) so long.
     fn handle(
         self: &Arc<Self>,
         session: &Arc<Session>,
         pipeline: &mut Pipeline,
         frame: &Bytes,
         retry_after: Option<Duration>,
+    ) -> Option<Duration> {
+        match self.decode(session, frame) {
+            Ok(message) => {
+                let wait = self.time_to_wait(session, frame.len(), &message.payload);
+                if wait.is_some() {
+                    return wait;
+                }
+                self.dispatch(session, pipeline, message, frame.len(), retry_after);
+            }
+            Err(why) => self.ignore_frame(session, pipeline, frame, why),
+        }
+        None
+    }
+
+    /// Passes a message from a frame of this many bytes to its handler.
+    fn dispatch(
+        self: &Arc<Self>,
+        session: &Arc<Session>,
+        pipeline: &mut Pipeline,
+        message: Message<'_>,
+        bytes: usize,
+        retry_after: Option<Duration>,
     ) {
-        session.touch();
-        self.context.metrics.mailbox.received.inc();
-        let message = match self.decode(session, frame) {
-            Ok(message) => message,
-            Err(why) => return self.ignore_frame(session, pipeline, frame, why),
-        };
         if acks::confirms_acks(&message.payload) {
             pipeline.wait_for_background();
         }
         let (throttle, is_new) = (&self.context.throttle, !overload::completes(message.payload.kind()));
         pipeline.one_at_a_time = if is_new { throttle.is_full() } else { throttle.is_overdrawn() };
-        let mut request = Request { session, pipeline, throttle, id: &message.message_id, bytes: frame.len() };
+        let mut request = Request { session, pipeline, throttle, id: &message.message_id, bytes };
         let chained = match &message.payload {
             ClientPayload::EncryptedUpdate(update) => request.chain(&update.recipient_id, update.chain),
             _ => None,
         };
-        if is_new && let Some(wait) = retry_after.or_else(|| self.lacks_memory(&request, &message.payload)) {
-            return self.shed(request, &message.payload, wait);
-        }
-        if let Err(limited) = self.rates.check(session, &message.payload) {
-            return request.drop_with(limited);
+        // The other clients have waited for both.
+        if session.wants_answers() {
+            if is_new && let Some(wait) = retry_after.or_else(|| self.lacks_memory(bytes, &message.payload)) {
+                return self.shed(request, &message.payload, wait);
+            }
+            if let Err(limited) = self.rates.check(session, &message.payload) {
+                return request.fail_with(limited);
+            }
         }
         match message.payload {
             ClientPayload::EncryptedUpdate(update) => self.update(request, update, chained),

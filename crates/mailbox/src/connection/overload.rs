@@ -14,7 +14,7 @@ use waystation_wire::vauchi::multicast::MAX_RECIPIENTS;
 use waystation_wire::vauchi::payload::ClientPayload;
 
 /// A longer frame carries contents, so it is new work, and takes much memory while it waits.
-const SHORT_FRAME_BYTES: usize = 4096;
+pub const SHORT_FRAME_BYTES: usize = 4096;
 
 /// When to retry a request for which there was no memory.
 const MEMORY_RETRY: Duration = Duration::from_secs(2);
@@ -46,8 +46,8 @@ impl MailboxProtocol {
 
 impl Connections {
     /// Returns a time to retry if the request is large and the unfinished ones have used up the memory.
-    pub(super) fn lacks_memory(&self, request: &Request<'_>, payload: &ClientPayload<'_>) -> Option<Duration> {
-        let is_large = request.bytes > SHORT_FRAME_BYTES || matches!(payload, ClientPayload::MulticastUpdate(_));
+    pub(super) fn lacks_memory(&self, bytes: usize, payload: &ClientPayload<'_>) -> Option<Duration> {
+        let is_large = bytes > SHORT_FRAME_BYTES || matches!(payload, ClientPayload::MulticastUpdate(_));
         (is_large && self.context.throttle.is_overdrawn()).then_some(MEMORY_RETRY)
     }
 
@@ -60,9 +60,6 @@ impl Connections {
         }
         // The frame does not stay in memory.
         request.bytes = 0;
-        if !request.session.wants_answers() {
-            return self.refuse(request, BlobRefusal::Overloaded);
-        }
         let failure = Failure { retry_after: Some(retry_after), ..self.count_failure(BlobRefusal::Overloaded) };
         let outcome = Outcome { is_charged: false, ..refusal_with_reason(request.id, failure) };
         request.answer(outcome);

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::join_all;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -17,7 +18,7 @@ use crate::local_store::BlobHeader;
 use crate::refusal::BlobRefusal;
 use crate::session::{Origin, Pipeline, random_id};
 use waystation_domain::address::AddressKey;
-use waystation_domain::mailbox::{MailboxKey, MessageKey, SenderKey};
+use waystation_domain::mailbox::{MailboxKey, MessageKey};
 use waystation_security::subject::Subject;
 use waystation_store::NewBlob;
 use waystation_wire::vauchi::extensions::{Failure, Reason};
@@ -36,9 +37,11 @@ pub struct Post {
     pub subject: Option<Subject>,
     /// The name that the sender gives for itself. It may be empty, and is not verified.
     pub sender_id: String,
-    /// The name of the mailbox.
+    /// The name of the mailbox, in either case.
     pub recipient_id: String,
-    /// The id by which a retry is recognized as a duplicate. Without an id, every post is a new message.
+    /// Whether that name is a key, whose mailbox only that key may read.
+    pub to_key: bool,
+    /// The id by which a retry with the same contents is recognized. Without an id, every post is a new message.
     pub message_id: Option<String>,
     /// The contents.
     pub body: Bytes,
@@ -59,13 +62,16 @@ impl Connections {
         answered.await.unwrap_or_else(|_| Err(Reason::Unavailable.into()))
     }
 
-    /// Waits until the posts in progress are stored. Call this during a drain, when new posts are refused.
+    /// Waits until the posts in progress are stored, and the blobs that closed connections have left waiting for their
+    /// rate. Call this during a drain, when new posts are refused and no blob waits for a rate.
     pub async fn finish_posts(&self) {
         drop(self.posts.write().await);
     }
 
     async fn store_post(&self, post: Post) -> Result<String, Failure> {
-        let Post { address, subject, sender_id, recipient_id, message_id, body, lifetime, wakes } = post;
+        let Post { address, subject, sender_id, mut recipient_id, to_key, message_id, body, lifetime, wakes } = post;
+        // Many languages write hexadecimal digits in upper case, but a key can prove only an id in lower case.
+        recipient_id.make_ascii_lowercase();
         let begun = Instant::now();
         let _running = self.posts.read().await;
         self.context.metrics.mailbox.posts.inc();
@@ -76,12 +82,11 @@ impl Connections {
         let origin = Origin { address: AddressKey::from(address), key: None, subject };
         self.rates.check_message(origin.bucket(&sender_id), origin.address, origin.subject.as_ref())?;
         let (mailbox, mut message) = (MailboxKey::blobs(&recipient_id), MessageKey::of(&sender_id, &recipient_id, &id));
-        // Include the subject in the message key, so that two users' message ids cannot collide. The exception is a
-        // message that the same subject has already stored under the plain key, as WebSocket clients and releases up to
-        // 0.2.1 do: a retry must be recognized as a duplicate of that message.
-        if is_repeatable && origin.subject.is_some() && self.sender_of(mailbox, message).await != Some(origin.sender())
-        {
-            message = message.of_user(origin.sender());
+        if to_key && let Some(binding) = self.recipients.bind(&recipient_id, mailbox) {
+            binding.await.map_err(|why| self.count_failure(why))?;
+        }
+        if is_repeatable {
+            message = self.key_of_post(mailbox, message, &origin, &body).await;
         }
         let blob = NewBlob {
             mailbox,
@@ -100,9 +105,20 @@ impl Connections {
         Ok(id)
     }
 
-    /// Returns the sender of a message that waits in this node's store.
-    async fn sender_of(&self, mailbox: MailboxKey, message: MessageKey) -> Option<SenderKey> {
-        tokio::time::timeout(LOOK_UP_TIMEOUT, self.store.sender_of(mailbox, message)).await.ok()?.ok()?
+    /// Returns the key by which the retries of a post are recognized. Servers use ids such as an order's number, so the
+    /// key covers the contents, and the token's subject if there is one.
+    ///
+    /// If the same user's identical blob waits under a key without contents, as that of a WebSocket does, the post is a
+    /// retry of that blob.
+    async fn key_of_post(&self, mailbox: MailboxKey, plain: MessageKey, origin: &Origin, body: &Bytes) -> MessageKey {
+        if origin.subject.is_none() {
+            return plain.of_contents(body);
+        }
+        let (sender, keys) = (origin.sender(), [plain, plain.of_user(origin.sender())]);
+        let found = tokio::time::timeout(LOOK_UP_TIMEOUT, join_all(keys.map(|key| self.store.blob_of(mailbox, key))));
+        let mut blobs = found.await.into_iter().flatten().flatten().flatten();
+        let earlier = blobs.find(|blob| blob.from == sender && blob.body == body);
+        earlier.map_or_else(|| keys[1].of_contents(body), |blob| blob.position.id.message())
     }
 
     fn check_post(&self, sender_id: &str, recipient_id: &str, id: &str) -> Result<(), BlobRefusal> {

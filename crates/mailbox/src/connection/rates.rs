@@ -3,6 +3,7 @@
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
+use super::recovery::HASHES_PER_REQUEST;
 use crate::context::Context;
 use crate::refusal::RateRefusal;
 use crate::session::Session;
@@ -48,6 +49,12 @@ impl Rates {
     pub fn check(&self, session: &Session, payload: &ClientPayload<'_>) -> Result<(), Failure> {
         let Session { bucket, recovery_bucket, address, .. } = *session;
         let subject = session.who.subject.as_ref();
+        let check_recovery = |requests| {
+            self.check_message(bucket, address, subject)?;
+            let taken =
+                self.recovery.check_up_to(recovery_bucket, NonZeroU32::new(requests).unwrap_or(NonZeroU32::MIN));
+            taken.map(drop).map_err(|wait| self.refuse(RateRefusal::Recovery, address, wait))
+        };
         match payload {
             // Acknowledgments are exempt because they free storage. Separate limits apply to those that query all nodes
             // or leave a tombstone.
@@ -65,9 +72,9 @@ impl Rates {
             | ClientPayload::AttachmentRelease(_)
             | ClientPayload::CatchUp(_)
             | ClientPayload::RoomQuery(_) => self.check_copy(session),
-            ClientPayload::RecoveryProofStore(_) | ClientPayload::RecoveryProofQuery(_) => {
-                self.check_message(bucket, address, subject)?;
-                self.recovery.check(recovery_bucket).map_err(|wait| self.refuse(RateRefusal::Recovery, address, wait))
+            ClientPayload::RecoveryProofStore(_) => check_recovery(1),
+            ClientPayload::RecoveryProofQuery(query) => {
+                check_recovery(query.key_hashes.len().div_ceil(HASHES_PER_REQUEST) as u32)
             }
             _ => self.check_message(bucket, address, subject),
         }

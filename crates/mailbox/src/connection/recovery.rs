@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::future::try_join_all;
 
 use super::{Connections, Request};
 use crate::refusal::{BlobRefusal, FrameRefusal};
@@ -30,8 +30,11 @@ const DATED_BACK_MS: u64 = 60_000;
 
 const MAX_PROOF_BYTES: usize = 8 << 10;
 
-/// Maximum number of proofs in one query; further hashes are ignored.
-const MAX_QUERIED: usize = 50;
+/// The number of hashes in a query that count as one request against the rate, and that are looked up at once.
+pub const HASHES_PER_REQUEST: usize = 50;
+
+/// Maximum number of hashes in one query.
+const MAX_QUERIED: usize = 500;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Written {
@@ -69,38 +72,50 @@ impl Connections {
         });
     }
 
-    /// Answers a query with the proofs that exist.
+    /// Answers a query with all the proofs that exist, or refuses it. A response without one of them would say that
+    /// there is none.
     pub(super) fn recovery_query(self: &Arc<Self>, request: Request<'_>, query: RecoveryProofQuery) {
         let mut hashes = query.key_hashes;
         hashes.sort_unstable();
         hashes.dedup();
-        hashes.truncate(MAX_QUERIED);
-        // JSON encoding needs up to four characters for each byte, and half of the outbox stays free for other frames.
-        let mut room = request.session.channel.limit() / 8;
-        let this = self.clone();
-        let session = request.session.clone();
-        let id = request.id.to_owned();
+        if hashes.len() > MAX_QUERIED {
+            return self.refuse(request, BlobRefusal::QuerySize);
+        }
+        let (this, session, id) = (self.clone(), request.session.clone(), request.id.to_owned());
         request.run(true, async move {
-            let proofs = join_all(hashes.iter().map(|hash| this.read_proof(*hash))).await;
-            let mut found = Vec::new();
-            for (hash, stored) in hashes.iter().zip(&proofs) {
-                match stored {
-                    Ok(Some(StoredProof { proof: Some(proof), .. })) if proof.len() <= room => {
-                        room -= proof.len();
-                        found.push(RecoveryProof { key_hash: *hash, proof_data: proof });
-                    }
-                    Ok(_) => {}
-                    Err(error) => {
-                        this.context.store_failed("recovery", error);
-                        // A response without this proof would say that there is none.
-                        if session.wants_answers() {
-                            return this.failed(&session, &id, BlobRefusal::StoreFailed);
-                        }
-                    }
-                }
-            }
-            Outcome::answer(frame(RelayPayload::RecoveryProofResponse(&found)))
+            this.find_proofs(&session, &hashes)
+                .await
+                .map_or_else(|why| this.failed(&session, &id, why), Outcome::answer)
         });
+    }
+
+    /// Returns the frame that answers a query.
+    async fn find_proofs(&self, session: &Session, hashes: &[RecoveryKeyHash]) -> Result<Bytes, BlobRefusal> {
+        // Half of the outbox stays free for other frames.
+        let room = session.channel.limit().min(session.channel.outbox.limit() / 2);
+        let (mut proofs, mut bytes) = (Vec::new(), 0);
+        for some in hashes.chunks(HASHES_PER_REQUEST) {
+            let found = try_join_all(some.iter().map(|hash| self.find_proof(*hash))).await?;
+            bytes += found.iter().flatten().map(Bytes::len).sum::<usize>();
+            // Each byte takes at least two characters in JSON.
+            if 2 * bytes > room {
+                return Err(BlobRefusal::QuerySize);
+            }
+            proofs.extend(some.iter().zip(found).filter_map(|(hash, proof)| Some((*hash, proof?))));
+        }
+        let proofs: Vec<_> =
+            proofs.iter().map(|(hash, proof)| RecoveryProof { key_hash: *hash, proof_data: proof }).collect();
+        let answer = frame(RelayPayload::RecoveryProofResponse(&proofs));
+        if answer.len() <= room { Ok(answer) } else { Err(BlobRefusal::QuerySize) }
+    }
+
+    /// Returns `None` only if all nodes that may have the proof have said that they lack it.
+    async fn find_proof(&self, hash: RecoveryKeyHash) -> Result<Option<Bytes>, BlobRefusal> {
+        let found = self.context.cluster.records.look_up(SharedKind::RecoveryProof, &hash.to_string()).await;
+        match found.map_err(|error| self.context.record_refused("recovery", &error))? {
+            (None, false) => Err(BlobRefusal::NoAnswer),
+            (record, _) => Ok(record.and_then(|record| decode(&record.value, record.version)?.proof)),
+        }
     }
 
     /// Deletes a proof; false if there is none, or another key owns it.

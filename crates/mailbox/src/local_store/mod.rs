@@ -23,11 +23,11 @@ use tokio::time::Instant;
 use super::context::Context;
 use waystation_domain::clock::Millis;
 use waystation_domain::ids::StoreId;
-use waystation_domain::mailbox::{BlobPosition, MailboxKey, MessageKey, SenderKey};
+use waystation_domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
 use waystation_runtime::rounds::Rounds;
 use waystation_store::{
-    Acked, ForwardingEntry, MAX_MESSAGES, MAX_PAGE_BLOBS, Mailboxes, MessageState, Page, PageLimit, Records,
-    StoreError, UsageCursor,
+    Acked, ForwardingEntry, MAX_MESSAGES, MAX_PAGE_BLOBS, Mailboxes, MessageState, PUBLIC_ID, Page, PageLimit, Record,
+    Records, StoreError, TransferBlob, UsageCursor,
 };
 
 pub use belongings::BELONGINGS;
@@ -98,6 +98,19 @@ impl LocalStore {
         })
     }
 
+    /// Loads the id by which clients know this store, and creates it at the first start. The node's id would not do,
+    /// because a node keeps it when its disk is replaced.
+    pub async fn load_id(&self) -> Result<(), StoreError> {
+        let (key, now) = (Bytes::from_static(PUBLIC_ID), self.context.moment().now);
+        if self.records.get(&key, now).await?.is_none() {
+            self.records.put_new(key.clone(), Record::lasting(rand::random::<[u8; 16]>().to_vec()), now).await?;
+        }
+        if let Some(record) = self.records.get(&key, now).await? {
+            self.context.store_id.get_or_init(|| hex::encode(record.value));
+        }
+        Ok(())
+    }
+
     /// Reads a page for a recipient.
     pub async fn page(
         &self,
@@ -157,13 +170,13 @@ impl LocalStore {
         Ok((held.map(|(mailbox, _)| mailbox).collect(), page.next))
     }
 
-    /// Returns the sender of a message that waits here.
-    pub async fn sender_of(&self, mailbox: MailboxKey, message: MessageKey) -> Result<Option<SenderKey>, StoreError> {
+    /// Returns the blob of a message that waits here.
+    pub async fn blob_of(&self, mailbox: MailboxKey, message: MessageKey) -> Result<Option<TransferBlob>, StoreError> {
         let at = self.context.moment();
         let [MessageState::Live(position)] = self.blobs.message_states(mailbox, vec![message], at).await?[..] else {
             return Ok(None);
         };
-        Ok(self.blobs.get_for_transfer(mailbox, position, at).await?.map(|blob| blob.from))
+        self.blobs.get_for_transfer(mailbox, position, at).await
     }
 
     /// Returns those of these mailboxes that hold blobs.

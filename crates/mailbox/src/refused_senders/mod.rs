@@ -3,8 +3,8 @@
 //!
 //! A mailbox's list is one replicated record, which every store of every region keeps, and which merges by entry. Each
 //! node has a filter of all entries in memory, so only the blobs of listed senders wait for a look-up of that record.
-//! The owner names a sender by one of its blobs, so a refusal covers whatever the store counts as one sender: a token's
-//! subject, a key or an address.
+//! The owner names a sender by one of its blobs, and the refusal covers a token's subject, or else a proven key. Many
+//! people share an address, so for a sender with neither it covers just one `sender_id` at that address.
 //!
 //! | file | content |
 //! |---|---|
@@ -20,7 +20,7 @@ use tokio::sync::Mutex;
 
 use super::author;
 use super::context::Context;
-use super::local_store::LocalStore;
+use super::local_store::{BlobHeader, LocalStore};
 use super::nodes::{Nodes, convert};
 use super::refusal::BlobRefusal;
 use super::senders::Senders;
@@ -33,7 +33,7 @@ use waystation_domain::mailbox::{BlobId, MailboxKey, SenderKey};
 use waystation_observe::work::Work;
 use waystation_platform::time;
 use waystation_security::limiter::DigestKey;
-use waystation_store::StoreError;
+use waystation_store::{NewBlob, StoreError};
 
 /// A list lasts until its owner changes it.
 const FOR_EVER: Duration = Duration::from_secs(36_500 * 86_400);
@@ -71,27 +71,19 @@ impl RefusedSenders {
     }
 
     /// Whether a blob needs a [verdict](Self::verdict). This reads only memory.
-    pub fn may_refuse(&self, mailbox: MailboxKey, sender: SenderKey, origin: &Origin) -> bool {
-        let records = &self.context.cluster.records;
-        // Without a subject, the sender is the key.
-        let key = origin.subject.as_ref().and_then(|_| origin.key_digest());
-        records.may_refuse(mailbox, &sender.0) || key.is_some_and(|key| records.may_refuse(mailbox, &key.0))
+    pub fn may_refuse(&self, blob: &NewBlob, origin: &Origin) -> bool {
+        names_of(blob, origin).any(|name| self.context.cluster.records.may_refuse(blob.mailbox, &name))
     }
 
     /// Looks a sender up. If the list cannot be read, the sender is allowed, because a dropped blob is lost for good.
-    pub async fn verdict(&self, mailbox: MailboxKey, sender: SenderKey, origin: &Origin) -> Verdict {
-        let Ok(Ok(list)) = self.context.cluster.unless_stalled(self.read(mailbox)).await else {
+    pub async fn verdict(&self, blob: &NewBlob, origin: &Origin) -> Verdict {
+        let Ok(Ok(list)) = self.context.cluster.unless_stalled(self.read(blob.mailbox)).await else {
             return Verdict::Allowed;
         };
-        let key = origin.key_digest();
-        // A key that was refused before the relay asked for tokens stays refused, whichever subject uses it now.
-        let has_key = |entry: &RefusedSender| key.is_some_and(|key| entry.sender == key.0[..]);
-        let verdict = |entry: &RefusedSender| match entry.is_muted {
-            true if has_key(entry) => Verdict::Muted,
-            false if has_key(entry) || entry.sender == sender.0[..] => Verdict::Refused,
-            _ => Verdict::Allowed,
-        };
-        list.stored.entries.iter().map(verdict).max().unwrap_or(Verdict::Allowed)
+        let names: Vec<_> = names_of(blob, origin).collect();
+        let entries = list.stored.entries.iter().filter(|entry| names.iter().any(|name| entry.sender == name[..]));
+        let verdicts = entries.map(|entry| if entry.is_muted { Verdict::Muted } else { Verdict::Refused });
+        verdicts.max().unwrap_or(Verdict::Allowed)
     }
 
     /// Refuses the sender of a waiting blob, and deletes its blobs in all stores that answer.
@@ -103,13 +95,16 @@ impl RefusedSenders {
     ) -> Result<(), BlobRefusal> {
         let (mailbox, message) = (convert::mailbox(&session.blobs), convert::message(blob.message()));
         let author = author::of(session, MailboxKind::Blobs);
-        let request = MailSender { mailbox, message, sender: Bytes::new(), author };
+        let request = MailSender { mailbox, message, author, ..MailSender::default() };
         let found = self.ask_everywhere(&request).await;
+        if found.is_anonymous {
+            return Err(BlobRefusal::Anonymous);
+        }
         if found.sender.is_empty() {
             return Err(if found.is_uncertain { BlobRefusal::NoAnswer } else { BlobRefusal::NotFound });
         }
         self.add(session, found.sender.clone(), sender_id, false).await?;
-        self.ask_everywhere(&MailSender { sender: found.sender, ..request }).await;
+        self.ask_everywhere(&MailSender { sender: found.sender, address: found.address, ..request }).await;
         Ok(())
     }
 
@@ -190,6 +185,22 @@ impl RefusedSenders {
         }
         Ok(List { stored, version: record.version, is_certain })
     }
+}
+
+/// Returns the digests under which a list may name the sender of a new blob.
+fn names_of(blob: &NewBlob, origin: &Origin) -> impl Iterator<Item = [u8; 16]> + use<> {
+    let has_subject = origin.subject.is_some();
+    // A key that was refused before the relay asked for tokens stays refused, whichever subject uses it now.
+    let key = origin.key.filter(|_| has_subject).map(|key| DigestKey::of_key(&key.0));
+    let name = (has_subject || origin.key.is_none()).then(|| name_at(blob.from, &blob.header)).flatten();
+    // The first is the subject or the key, or else a whole address, which lists from before 0.6.0 may name.
+    [Some(DigestKey(blob.from.0)), key, name].into_iter().flatten().map(|digest| digest.0)
+}
+
+/// Returns the digest of the `sender_id` in a blob's header at this address, or `None` if the blob has none.
+fn name_at(address: SenderKey, header: &Bytes) -> Option<DigestKey> {
+    let BlobHeader { sender_id } = BlobHeader::decode(header)?;
+    (!sender_id.is_empty()).then(|| DigestKey::of(&[b"name", &address.0, sender_id.as_bytes()]))
 }
 
 /// Adds an entry, unless the list has one that does as much. A full list gives up its oldest mute, which costs at most

@@ -9,7 +9,7 @@ use futures::future::try_join_all;
 use tokio::time::Instant;
 
 use super::Senders;
-use waystation_domain::mailbox::{MailboxKey, SenderKey, Usage};
+use waystation_domain::mailbox::{MailboxKey, MessageKey, SenderKey, Usage};
 use waystation_store::{StoreError, UsageCursor};
 
 /// A step returns after about this long, so that its caller can report progress.
@@ -50,23 +50,30 @@ impl Senders {
         sender: SenderKey,
         deadline: Option<Instant>,
     ) -> Result<Usage, StoreError> {
-        let (context, blobs) = (&self.context, &self.store.blobs);
         let (mut deleted, mut after) = (Usage::default(), None);
         loop {
-            let page = blobs.sent_by(mailbox, sender, after).await?;
-            if !page.blobs.is_empty() {
-                let messages = page.blobs.iter().map(|(message, _)| *message).collect();
-                let acked = blobs.ack(mailbox, messages, context.moment(), context.config.dedup_memory).await?;
-                for ((_, charge), _) in page.blobs.iter().zip(acked).filter(|(_, acked)| acked.is_some()) {
-                    deleted = deleted.plus(*charge);
-                    context.metrics.mailbox.purged.inc();
-                    context.count_blobs(0, 1);
-                }
-            }
+            let page = self.store.blobs.sent_by(mailbox, sender, after).await?;
+            deleted = deleted + self.delete(mailbox, &page.blobs).await?;
             after = page.next;
             if after.is_none() || (deleted.blobs > 0 && deadline.is_some_and(|deadline| Instant::now() >= deadline)) {
                 return Ok(deleted);
             }
         }
+    }
+
+    /// Deletes these messages, each of which comes with its charge. Returns how much was still there.
+    pub async fn delete(&self, mailbox: MailboxKey, blobs: &[(MessageKey, u64)]) -> Result<Usage, StoreError> {
+        let (context, mut deleted) = (&self.context, Usage::default());
+        if blobs.is_empty() {
+            return Ok(deleted);
+        }
+        let messages = blobs.iter().map(|(message, _)| *message).collect();
+        let acked = self.store.blobs.ack(mailbox, messages, context.moment(), context.config.dedup_memory).await?;
+        for ((_, charge), _) in blobs.iter().zip(acked).filter(|(_, acked)| acked.is_some()) {
+            deleted = deleted.plus(*charge);
+            context.metrics.mailbox.purged.inc();
+            context.count_blobs(0, 1);
+        }
+        Ok(deleted)
     }
 }

@@ -108,7 +108,7 @@ impl Channel {
 }
 
 /// Returns the first frame of a session.
-pub fn handshake_ack(session: &Session, limits: Limits) -> Bytes {
+pub fn handshake_ack(session: &Session, limits: Limits, store_id: &str) -> Bytes {
     frame(RelayPayload::HandshakeAck {
         server_version: env!("CARGO_PKG_VERSION"),
         noise: session.channel.is_sealed(),
@@ -117,6 +117,7 @@ pub fn handshake_ack(session: &Session, limits: Limits) -> Bytes {
             token: session.who.subject.is_some(),
             push: session.channel.offers_push,
             push_key: session.channel.push_key.as_deref().map(VapidKey::public),
+            store_id: session.wants_answers().then_some(store_id),
         },
     })
 }

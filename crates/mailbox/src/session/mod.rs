@@ -70,6 +70,8 @@ pub struct Identity {
     pub accept_hints: bool,
     /// Whether the client wants no deliveries.
     pub send_only: bool,
+    /// Whether every recipient of the client's blobs is a key.
+    pub to_keys: bool,
     /// Blobs that the client still has from an earlier connection, and that are therefore not sent again.
     pub held: Box<[BlobId]>,
     /// Whether large blobs are delivered in parts.
@@ -91,6 +93,7 @@ impl Identity {
             suppress_presence: handshake.suppress_presence,
             accept_hints: handshake.accept_hints,
             send_only: handshake.send_only,
+            to_keys: handshake.to_keys,
             held: handshake.held.as_slice().into(),
             wants_parts: handshake.parts && handshake.features.raw,
             resume: handshake.resume_id.as_ref().and_then(|id| id.parse().ok()).zip(handshake.resume_offset),

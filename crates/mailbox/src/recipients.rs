@@ -1,0 +1,120 @@
+//! Binds a mailbox to its key before the first blob for that key is stored, so that nobody else can take the blob
+//! while the recipient has never connected.
+//!
+//! Only the sender knows whether an id is meant as a key, because clients that do not sign have ids of the same form.
+//! The binding needs no signature: it gives the id to the only key that could ever prove it.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use foldhash::{HashMap, HashSet};
+use futures::FutureExt;
+use futures::future::{BoxFuture, Shared, ready};
+use hex::FromHex;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use super::access::{AccessControl, OWNER_TIMEOUT};
+use super::context::Context;
+use super::refusal::BlobRefusal;
+use waystation_cluster::claims::{ClaimError, Proof};
+use waystation_domain::mailbox::MailboxKey;
+use waystation_domain::principal::{Kind, Principal};
+use waystation_store::Records;
+
+/// The most mailboxes that are remembered as bound, which take about 4 MiB. A forgotten one costs a read of the store.
+const MAX_REMEMBERED: usize = 200_000;
+
+/// Ends when a mailbox is bound, or with the reason why its blobs must be refused.
+pub type Binding = Shared<BoxFuture<'static, Result<(), BlobRefusal>>>;
+
+/// The keys to which this node's clients write.
+pub struct Recipients {
+    context: Arc<Context>,
+    access: Arc<AccessControl>,
+    records: Arc<dyn Records>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The first half of the key of each mailbox that is known to be bound.
+    bound: HashSet<[u8; 16]>,
+    /// A blob waits for each of these, so the limits on unfinished requests apply.
+    pending: HashMap<MailboxKey, Binding>,
+}
+
+impl Recipients {
+    pub fn new(context: Arc<Context>, access: Arc<AccessControl>, records: Arc<dyn Records>) -> Arc<Self> {
+        Arc::new(Self { context, access, records, state: Mutex::default() })
+    }
+
+    /// Starts to bind the mailbox of the key `id`, unless that is known to be done. The work goes on in the background,
+    /// so that the members of a new group are bound side by side.
+    pub fn bind(self: &Arc<Self>, id: &str, mailbox: MailboxKey) -> Option<Binding> {
+        let mut state = self.state.lock();
+        if state.bound.contains(&half_of(mailbox)) {
+            return None;
+        }
+        if let Some(binding) = state.pending.get(&mailbox) {
+            return Some(binding.clone());
+        }
+        // A proof is accepted only for an id in lower case.
+        let Some(key) = <[u8; 32]>::from_hex(id).ok().filter(|key| hex::encode(key) == id) else {
+            return Some(ready(Err(BlobRefusal::Name)).boxed().shared());
+        };
+        let (this, (done, result)) = (self.clone(), oneshot::channel());
+        let binding = result.map(|result| result.unwrap_or(Err(BlobRefusal::Draining))).boxed().shared();
+        state.pending.insert(mailbox, binding.clone());
+        drop(state);
+        self.context.until_stopped(async move {
+            let result = this.bind_now(key).await;
+            this.state.lock().end(mailbox, result.is_ok());
+            // Nobody listens if the sender has been refused for another reason.
+            let _ = done.send(result);
+        });
+        Some(binding)
+    }
+
+    async fn bind_now(&self, key: [u8; 32]) -> Result<(), BlobRefusal> {
+        let (claims, id) = (&self.context.cluster.claims, hex::encode(key));
+        let name = Principal::mailbox_client(&id);
+        if claims.key_here(&name).await.map_err(|error| self.context.record_refused("recipient", &error))?.is_some() {
+            return Ok(());
+        }
+        let is_claimed = async |name: &Principal| {
+            self.access.is_claimed(name, OWNER_TIMEOUT).await.ok_or(BlobRefusal::AccessUnknown)
+        };
+        // An id takes precedence over a routing token, so binding it would let any sender lock the token's owner out.
+        if is_claimed(&Principal::mailbox_token(&id)).await? {
+            return if is_claimed(&name).await? { Ok(()) } else { Err(BlobRefusal::NotAKey) };
+        }
+        match claims.claim(&name, &Proof::of_own_name(Bytes::copy_from_slice(&key)), true).await {
+            Ok(_) => Ok(()),
+            Err(ClaimError::KeyMismatch) => Err(BlobRefusal::NotAKey),
+            Err(_) if !self.records.admits(id.len(), true) => Err(BlobRefusal::DiskFull),
+            Err(_) => Err(BlobRefusal::AccessUnknown),
+        }
+    }
+
+    /// Forgets a mailbox whose name an operator has freed, so that its next blob binds it again.
+    pub fn owner_changed(&self, name: &Principal, key: &Bytes) {
+        if name.kind == Kind::Mailbox && key.is_empty() {
+            self.state.lock().bound.remove(&half_of(MailboxKey::blobs(&name.name)));
+        }
+    }
+}
+
+impl State {
+    fn end(&mut self, mailbox: MailboxKey, is_bound: bool) {
+        self.pending.remove(&mailbox);
+        if self.bound.len() >= MAX_REMEMBERED {
+            self.bound.clear();
+        }
+        self.bound.extend(is_bound.then(|| half_of(mailbox)));
+    }
+}
+
+fn half_of(mailbox: MailboxKey) -> [u8; 16] {
+    std::array::from_fn(|at| mailbox.0[at])
+}
