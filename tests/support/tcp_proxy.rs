@@ -32,6 +32,8 @@ struct State {
     /// The bytes that a connection may carry in one direction, and whether one has reached them.
     budget: Option<usize>,
     has_stalled: Arc<AtomicBool>,
+    /// Whether a connection that has used up its budget ends instead of stalling.
+    breaks: bool,
 }
 
 /// Number of connections.
@@ -109,6 +111,11 @@ impl TcpProxy {
     /// Whether that has happened.
     pub fn has_stalled(&self) -> bool {
         self.state.borrow().has_stalled.load(Ordering::Relaxed)
+    }
+
+    /// Ends each connection that carries more than so many bytes in one direction.
+    pub fn break_after(&self, bytes: usize) {
+        self.state.send_modify(|state| (state.budget, state.breaks) = (Some(bytes), true));
     }
 
     /// How many connections there are and were.
@@ -196,6 +203,9 @@ async fn copy(
         let most = left.unwrap_or(usize::MAX).min(buffer.len());
         let length @ 1.. = from.read(&mut buffer[..most]).await? else { break };
         carried += length;
+        if state.borrow().breaks && state.borrow().budget.is_some_and(|budget| carried > budget) {
+            return Err(io::ErrorKind::ConnectionReset.into());
+        }
         let delay = state.borrow().byte_time * length as u32;
         if !delay.is_zero() {
             tokio::time::sleep(delay).await;

@@ -8,7 +8,7 @@ use std::future::poll_fn;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use futures::{SinkExt, StreamExt};
+use futures::{FutureExt, SinkExt, StreamExt};
 use tokio::time::Instant;
 use tokio_tungstenite::tungstenite::Message;
 
@@ -97,6 +97,11 @@ impl MailboxClient {
     /// Adds a message to the queue. The queue has no limit of its own, so callers limit their unanswered requests.
     pub(super) fn enqueue(&mut self, message: Message) {
         self.queue.push_back(message);
+    }
+
+    /// Writes as much of the queue as the socket takes without a wait.
+    pub(super) fn write_now(&mut self) -> Result<(), ClientError> {
+        poll_fn(|context| self.poll_write(context)).now_or_never().unwrap_or(Ok(()))
     }
 
     /// Writes the queue while it waits for a frame or a pong. Cancel-safe: dropping the future loses neither.

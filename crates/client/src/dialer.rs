@@ -117,15 +117,6 @@ impl Dialer {
         self.current
     }
 
-    /// Whether a node that the client has left does not answer at all. One that is draining or busy does.
-    pub(super) async fn is_down(&self, node: usize) -> bool {
-        let opened =
-            Self { current: node, ..self.clone() }.open(&Handshake { send_only: true, ..Handshake::default() }).await;
-        opened.is_err_and(|error| {
-            matches!(error, ClientError::TimedOut { .. }) || outlook_of(&error, false) == Outlook::Unreachable
-        })
-    }
-
     /// Warns, unless this was the last warning about the current node.
     pub(super) fn warn_once(&mut self, text: String) {
         self.warn(self.current, text);

@@ -12,6 +12,7 @@ use super::acknowledgments::Acknowledgments;
 use super::assembly::{Added, Assembler, Incomplete, Message};
 use super::dialer::{Dialer, GaveUp};
 use super::error::ClientError;
+use super::order::{Arrival, Order};
 use super::parts::Parts;
 use super::requests::{Answer, Request, Requests};
 use super::session::Session;
@@ -69,6 +70,9 @@ pub struct Inbox {
     wanted: Wanted,
     requests: Requests,
     parts: Parts,
+    order: Order,
+    /// The end of the backlog, which follows the chunks that have waited for it.
+    end: Option<Event>,
     assembler: Assembler,
     acknowledgments: Acknowledgments,
     /// Whether the last connection has delivered its backlog without a gap.
@@ -86,6 +90,8 @@ impl Inbox {
             wanted,
             requests: Requests::default(),
             parts: Parts::default(),
+            order: Order::default(),
+            end: None,
             assembler: Assembler::default(),
             acknowledgments: Acknowledgments::default(),
             is_caught_up: false,
@@ -101,6 +107,9 @@ impl Inbox {
         loop {
             if let Some(answer) = self.requests.answer.take() {
                 return Ok(Event::Answer(answer));
+            }
+            if let Some(event) = self.next_in_order().or_else(|| self.end.take()) {
+                return Ok(event);
             }
             self.start_afresh_if_due();
             match self.next_reply().await? {
@@ -119,7 +128,8 @@ impl Inbox {
                 Reply::CaughtUp { gap } => {
                     self.dialer.progressed();
                     self.is_caught_up = gap.is_none();
-                    return Ok(Event::CaughtUp { gap });
+                    self.order.end_backlog();
+                    self.end = Some(Event::CaughtUp { gap });
                 }
                 Reply::Pong(_) if self.acknowledgments.unconfirmed().next().is_none() => return Ok(Event::Confirmed),
                 _ => {}
@@ -130,6 +140,7 @@ impl Inbox {
     /// Has the relay delete a message that the caller has handled.
     pub fn acknowledge(&mut self, message: Message) {
         self.assembler.mark_handled(message.from, message.id);
+        self.order.completed(message.from, message.id);
         self.acknowledgments.add(message.blobs);
     }
 
@@ -140,7 +151,7 @@ impl Inbox {
 
     /// Reconnects, so that the relay delivers again all that is not acknowledged.
     pub fn refetch(&mut self) {
-        self.session = None;
+        (self.session, self.order, self.end) = (None, Order::default(), None);
     }
 
     /// Has the relay delete a blob that is unreadable, unwanted or saved.
@@ -193,7 +204,7 @@ impl Inbox {
                     self.session.insert(self.dialer.connect(&wishes).await?)
                 }
             };
-            let sent = self.acknowledgments.send(session).and(self.requests.send(session, &self.dialer.identity));
+            let sent = self.acknowledgments.send(session).and(self.requests.send(session, &self.dialer));
             let paused_until = self.requests.paused_until;
             let reply = match sent {
                 Ok(()) if self.requests.answer.is_some() => Ok(Reply::Other),
@@ -220,7 +231,8 @@ impl Inbox {
 
     /// Returns the members of a handshake that keep a new connection from delivering what the client has already.
     fn wishes(&mut self) -> Handshake<'static> {
-        let held = self.assembler.held_blobs().chain(self.acknowledgments.unconfirmed()).take(MAX_HELD).collect();
+        let held = self.order.begin_backlog().chain(self.assembler.held_blobs());
+        let held = held.chain(self.acknowledgments.unconfirmed()).take(MAX_HELD).collect();
         let (resume_id, resume_offset) =
             self.parts.resume().map(|(blob, offset)| (blob.to_string().into(), offset as u64)).unzip();
         let send_only = self.wanted == Wanted::Nobody;
@@ -250,10 +262,26 @@ impl Inbox {
             let attachment = (chunk.kind == Kind::Pointer).then(|| Message::new(blob, from, chunk));
             return Some(Event::Unwanted(blob, from, attachment));
         }
-        if chunk.data.len() < chunk.total && !self.assembler.knows(from, &chunk) {
-            return Some(Event::Chunk(blob, from, chunk));
+        self.order.add(Arrival { blob, from, chunk });
+        None
+    }
+
+    /// Takes the chunks that need not wait for earlier ones, up to the first that the caller has to deal with.
+    fn next_in_order(&mut self) -> Option<Event> {
+        while let Some(Arrival { blob, from, chunk }) = self.order.take() {
+            // Many chunks may have waited, and what the caller has handled must not come again if it is killed among
+            // them. If the connection has failed, the next read says so.
+            if let Some(session) = &mut self.session {
+                drop(self.acknowledgments.send(session).and_then(|()| session.write_now()));
+            }
+            if chunk.data.len() < chunk.total && !self.assembler.knows(from, &chunk) {
+                return Some(Event::Chunk(blob, from, chunk));
+            }
+            if let Some(event) = self.assemble(blob, from, chunk) {
+                return Some(event);
+            }
         }
-        self.assemble(blob, from, chunk)
+        None
     }
 
     /// Whether the inbox takes this sender's messages.
@@ -274,7 +302,11 @@ impl Inbox {
 
     /// Keeps a chunk in memory, as well as the later ones of its message, until that is whole.
     pub fn assemble(&mut self, blob: BlobId, from: ClientId, chunk: Chunk) -> Option<Event> {
-        match self.assembler.add(blob, from, chunk) {
+        let (id, added) = (chunk.id, self.assembler.add(blob, from, chunk));
+        if matches!(added, Added::Complete(_) | Added::Obsolete(_)) {
+            self.order.completed(from, id);
+        }
+        match added {
             Added::Complete(message) => return Some(Event::Message(message)),
             Added::Incomplete(Incomplete { received, total, .. }) => {
                 self.dialer.observer.progress(received as u64, Some(total as u64))

@@ -10,7 +10,9 @@
 //! | `session` | proves that the client has its key, and notices when a node stops answering |
 //! | [`dialer`] | picks a node, and decides when to try again and when to give up |
 //! | [`outbox`], `upload` | send messages, and choose the next chunk |
+//! | `stores` | tells apart the stores that a message's chunks go to |
 //! | [`inbox`], [`assembly`], `parts` | receive messages, which consist of blobs, which may arrive in parts |
+//! | `order` | holds a message back while an earlier one of its sender may still come |
 //! | [`transfers`], `pipeline`, `window` | upload and download attachments, over a connection of their own |
 //! | [`requests`] | replies, and refusals of senders, over the connection on which a client receives |
 //! | `acknowledgments` | asks the relay to delete handled blobs, again after a reconnect if necessary |
@@ -24,6 +26,7 @@ pub mod dialer;
 pub mod error;
 pub mod inbox;
 pub mod mailbox_url;
+mod order;
 pub mod outbox;
 mod parts;
 mod pipeline;
@@ -31,6 +34,7 @@ pub mod reasons;
 pub mod requests;
 mod session;
 pub mod socket;
+mod stores;
 pub mod transfers;
 mod upload;
 pub mod url;

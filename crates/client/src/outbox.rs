@@ -21,6 +21,7 @@ use super::dialer::{Dialer, GaveUp};
 use super::error::ClientError;
 use super::reasons::{explain, is_full};
 use super::session::Session;
+use super::stores::Stores;
 use super::transfers::Transfers;
 use super::upload::Upload;
 use contents::Contents;
@@ -40,6 +41,8 @@ pub const INTERRUPTED: &str = "the command was interrupted";
 
 /// The cause of a failure for lack of time.
 pub const EXPIRED: &str = "its lifetime has passed before the relay could store it";
+
+const STARTS_OVER: &str = "the message starts over, because the node with its first chunks may be down";
 
 /// The time that is spent on withdrawing a message, including a new connection.
 const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -237,24 +240,19 @@ impl Outbox {
         drop(timeout(WITHDRAWAL_TIMEOUT, self.transmit(&mut upload, &contents)).await);
     }
 
-    /// Opens one session after another until the upload is over. If a node has died with the first chunks, they are
-    /// sent again, but no more often than there are nodes.
+    /// Opens one session after another until the upload is over. One store must get all chunks of a message.
     async fn transmit(&mut self, upload: &mut Upload, contents: &Contents<'_>) -> Result<(), GaveUp> {
-        let (mut left, mut restarts) = (None, self.dialer.nodes());
+        let mut stores = Stores::default();
         while !upload.is_over() {
             self.await_opening().await;
             let mut session = match self.session.take() {
                 Some(session) => session,
                 None => self.dialer.connect(&Handshake { send_only: true, ..Handshake::default() }).await?,
             };
-            if let Some(node) = left.replace(self.dialer.node()).filter(|node| *node != self.dialer.node())
-                && restarts > 0
-                && upload.stored_bytes() > 0
-                && self.dialer.is_down(node).await
-            {
-                self.dialer.observer.warn("the message starts over, because the node with its first chunks is down");
-                upload.start_over();
-                restarts -= 1;
+            match stores.number(session.terms.store_id.as_deref(), self.dialer.node()) {
+                Ok(store) if upload.move_to(store) => self.dialer.observer.warn(STARTS_OVER),
+                Ok(_) => {}
+                Err(cause) => upload.fail_all(&cause),
             }
             match self.exchange(&mut session, upload, contents).await {
                 Ok(()) => self.session = Some(session),

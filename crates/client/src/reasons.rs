@@ -22,6 +22,13 @@ pub fn explain(reason: &str) -> String {
         "not_found" => "no refused sender has this id",
         "too_many_refused" => "the list of refused senders is full",
         "not_owner" => "the mailbox belongs to another key",
+        "not_a_key" => {
+            "another client uses the recipient's id as its routing token, and would get the message: check the id, or \
+             have the recipient connect once"
+        }
+        "anonymous" => {
+            "the sender has no key, token or sender_id, so the relay cannot tell it from others at its address"
+        }
         "clock_skew" => "this machine's clock is over a minute off the relay's",
         "noise_required" => "the relay requires Noise: append # and the key from its /pubkey to the URL",
         OUTDATED_NODE => "the node is too old for this client: ask its operator to upgrade it to 0.5.0 or later",

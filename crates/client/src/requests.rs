@@ -4,15 +4,17 @@
 //! One frame is in flight at a time, which keeps the order and makes it simple to obey the rate limit. An unanswered
 //! frame is repeated on the next connection.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 
 use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::assembly::Message;
+use super::dialer::Dialer;
 use super::error::ClientError;
 use super::reasons::explain;
 use super::session::Session;
+use super::stores::Stores;
 use super::upload::Cut;
 use waystation_crypto::identity::{ClientId, Identity};
 use waystation_domain::digest;
@@ -63,8 +65,11 @@ pub type Answer = (Request, Result<Vec<RefusedSender>, String>);
 #[derive(Debug, Default)]
 pub(super) struct Requests {
     queue: VecDeque<Request>,
-    /// The bytes of the oldest request's message that the relay has stored.
-    stored_bytes: usize,
+    /// The stores that the oldest request has met, and the number of the current session's once it is known.
+    stores: Stores,
+    store: Option<usize>,
+    /// The bytes of the oldest request's message that each store has confirmed.
+    stored_bytes: HashMap<usize, usize>,
     /// The id of the unanswered frame, and the end of its chunk.
     in_flight: Option<(String, usize)>,
     /// The end of the wait for the relay's rate limit.
@@ -80,15 +85,20 @@ impl Requests {
 
     /// Prepares for a new session, which has to repeat the unanswered frame.
     pub(super) fn repeat_unanswered(&mut self) {
-        self.in_flight = None;
+        (self.in_flight, self.store) = (None, None);
     }
 
     /// Queues the next frame, unless one is unanswered or the rate limit says to wait.
-    pub(super) fn send(&mut self, session: &mut Session, identity: &Identity) -> Result<(), ClientError> {
+    pub(super) fn send(&mut self, session: &mut Session, dialer: &Dialer) -> Result<(), ClientError> {
         self.paused_until.take_if(|until| *until <= Instant::now());
         let is_free = self.in_flight.is_none() && self.paused_until.is_none() && self.answer.is_none();
         let Some(request) = self.queue.front().filter(|_| is_free) else { return Ok(()) };
-        match frame(request, self.stored_bytes, &session.terms, identity) {
+        let store = self.store.map_or_else(|| self.stores.number(session.terms.store_id.as_deref(), dialer.node()), Ok);
+        let next = store.and_then(|store| {
+            self.store = Some(store);
+            frame(request, self.stored_bytes.get(&store).copied().unwrap_or(0), &session.terms, &dialer.identity)
+        });
+        match next {
             Ok((id, end, payload)) => {
                 session.send(&id, payload)?;
                 self.in_flight = Some((id, end));
@@ -104,7 +114,9 @@ impl Requests {
         match reply {
             Reply::RefusedSenders(senders) => self.end(Ok(senders)),
             Reply::Answer { message_id, refusal } if message_id == *id => match (self.queue.front(), refusal) {
-                (Some(Request::Send { data, .. }), None) if *end < data.len() => self.stored_bytes = *end,
+                (Some(Request::Send { data, .. }), None) if *end < data.len() => {
+                    self.stored_bytes.extend(self.store.map(|store| (store, *end)));
+                }
                 (_, None) => self.end(Ok(Vec::new())),
                 (_, Some(Refusal { reason, retry_after: Some(wait) })) if reason == "rate_limited" => {
                     self.paused_until = Some(Instant::now() + wait);
@@ -118,7 +130,7 @@ impl Requests {
     }
 
     fn end(&mut self, result: Result<Vec<RefusedSender>, String>) {
-        self.stored_bytes = 0;
+        (self.stores, self.store, self.stored_bytes) = Default::default();
         self.answer = self.queue.pop_front().map(|request| (request, result));
     }
 }

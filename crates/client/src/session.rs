@@ -102,6 +102,11 @@ impl Session {
         Ok(())
     }
 
+    /// Writes as much of the queue as the socket takes without a wait.
+    pub(super) fn write_now(&mut self) -> Result<(), ClientError> {
+        self.client.write_now()
+    }
+
     /// Waits for the next message, and sends heartbeats meanwhile. Cancel-safe: dropping the future loses no message.
     pub(super) async fn next(&mut self) -> Result<Reply, ClientError> {
         loop {
@@ -144,8 +149,10 @@ impl Session {
     async fn shake_hands(&mut self, identity: &Identity, wishes: Handshake<'_>) -> Result<Terms, ClientError> {
         let key = identity.signing_key();
         let client_id = identity.id().to_string().into();
-        // The relay's receipts would tell any sender when this client is online.
-        let handshake = Handshake { client_id, features: Extensions::ALL, suppress_presence: true, ..wishes };
+        // The relay's receipts would tell any sender when this client is online. Every blob is encrypted for a key, so
+        // nobody else may fetch it, even before that key has connected.
+        let handshake =
+            Handshake { client_id, features: Extensions::ALL, suppress_presence: true, to_keys: true, ..wishes };
         let proof = Proof::ask_for_challenge(key, rand::random(), time::now().0 / 1000);
         self.send("handshake", ClientPayload::Handshake(handshake.clone().with_proof(&proof)))?;
         let mut reply = in_time(OPEN_TIMEOUT, self.read()).await?;

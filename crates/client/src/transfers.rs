@@ -152,11 +152,16 @@ impl Transfers {
 
     /// Fails unless the relay has the first chunk of one of this client's attachments.
     pub async fn find(&self, id: AttachmentId) -> Result<(), TransferError> {
-        let fetch = AttachmentFetch { owner_id: self.own_id().0, attachment_id: id.0, index: 0 };
-        match self.ask(ClientPayload::AttachmentFetch(fetch), Duration::ZERO).await {
-            // The chunk is there, but does not fit a frame of Noise.
-            Err(TransferError::Refused { reason, .. }) if reason == "too_large" => Ok(()),
-            other => other,
+        let began = Instant::now();
+        loop {
+            let fetch = AttachmentFetch { owner_id: self.own_id().0, attachment_id: id.0, index: 0 };
+            match self.ask(ClientPayload::AttachmentFetch(fetch), Duration::ZERO).await {
+                // The chunk is there, but does not fit a frame of Noise.
+                Err(TransferError::Refused { reason, .. }) if reason == "too_large" => return Ok(()),
+                Err(TransferError::Refused { reason, may_pass: true })
+                    if reason == "rate_limited" && began.elapsed() < self.retry_for() => {}
+                other => return other,
+            }
         }
     }
 

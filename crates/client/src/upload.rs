@@ -5,7 +5,7 @@
 //! unanswered chunk simply goes back to the recipient's list of missing ranges. If there was no room for it, a
 //! small query goes first, and the chunk follows only when the node says that it would fit.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -93,6 +93,8 @@ struct Transfer {
     missing: VecDeque<Range<usize>>,
     in_flight: usize,
     stored_bytes: usize,
+    /// The values of `missing` and `stored_bytes` at the stores that the upload has left.
+    elsewhere: HashMap<usize, (VecDeque<Range<usize>>, usize)>,
     /// Whether the relay may have some chunks of the message, which are of no use without the others.
     is_partly_sent: bool,
     /// The time of the first refusal since a chunk was stored, and the time of the next attempt.
@@ -127,6 +129,8 @@ pub(super) struct Upload {
     transfers: Vec<Transfer>,
     in_flight: VecDeque<Frame>,
     bytes: usize,
+    /// The [number](super::stores::Stores::number) of the store that the frames go to.
+    store: usize,
 }
 
 impl Upload {
@@ -136,13 +140,14 @@ impl Upload {
             missing: std::iter::once(0..bytes).collect(),
             in_flight: 0,
             stored_bytes: 0,
+            elsewhere: HashMap::new(),
             is_partly_sent: false,
             refused: None,
             must_ask: false,
             backoff: Backoff::new(FIRST_BACKOFF, LONGEST_BACKOFF),
             failure: None,
         };
-        Self { transfers: (0..recipients).map(transfer).collect(), in_flight: VecDeque::new(), bytes }
+        Self { transfers: (0..recipients).map(transfer).collect(), in_flight: VecDeque::new(), bytes, store: 0 }
     }
 
     /// Returns the frame to send now, if the window has room, and counts it as in flight. The chunk with the lowest
@@ -215,11 +220,18 @@ impl Upload {
         }
     }
 
-    /// Counts all chunks as missing again, except for the recipients who have failed. No frame may be unanswered.
-    pub(super) fn start_over(&mut self) {
-        for transfer in self.transfers.iter_mut().filter(|transfer| transfer.failure.is_none()) {
-            (transfer.missing, transfer.stored_bytes) = (std::iter::once(0..self.bytes).collect(), 0);
+    /// Goes on at this store, which needs all chunks of the unfinished transfers that it has not confirmed itself.
+    /// Returns whether that undoes any progress. No frame may be unanswered.
+    pub(super) fn move_to(&mut self, store: usize) -> bool {
+        let (left, mut is_setback) = (std::mem::replace(&mut self.store, store), false);
+        for transfer in self.transfers.iter_mut().filter(|it| it.failure.is_none() && !it.is_stored()) {
+            transfer.elsewhere.insert(left, (std::mem::take(&mut transfer.missing), transfer.stored_bytes));
+            let (missing, stored_bytes) =
+                transfer.elsewhere.remove(&store).unwrap_or_else(|| (std::iter::once(0..self.bytes).collect(), 0));
+            is_setback |= stored_bytes < transfer.stored_bytes;
+            (transfer.missing, transfer.stored_bytes) = (missing, stored_bytes);
         }
+        is_setback
     }
 
     /// Gives up on one recipient, unless its message is stored or has failed already.
@@ -315,33 +327,37 @@ mod tests {
     }
 
     proptest! {
-            #[test]
-            fn an_upload_ends_only_when_every_recipient_has_every_byte(
-                bytes in 0..60_usize,
-                steps in prop::collection::vec((0..5_u8, 1..20_usize), 0..60),
-            ) {
-                let (mut upload, mut now) = (Upload::new(bytes, 3), Instant::now());
-                let mut stored = vec![None::<Vec<bool>>; 3];
-                // Each step may be at a node with another chunk size. After the faults, every copy is stored.
-                let mut steps = steps.into_iter().chain(std::iter::repeat_n((0, 7), 200));
-                while !upload.is_over() {
-                    let (fault, chunk_bytes) = steps.next().unwrap();
-                    now += LONGEST_BACKOFF;
-                    frames(&mut upload, Cut { chunk_bytes, copies_per_frame: 2 }, now);
-                    let Frame { range, recipients, is_query } = upload.oldest_frame().unwrap().clone();
-                    match fault {
-                        2 => drop(upload.refused(None, now)),
-                        3 => upload.disconnected(),
-    4 => upload.refused(None, now).into_iter().for_each(|(to, _)| upload.ask_first(to)),
-    _ if is_query => upload.stored(),
-                        _ => {
-                            stored[recipients[0]].get_or_insert(vec![false; bytes])[range].fill(true);
-                            upload.stored();
-                        }
+        #[test]
+        fn an_upload_ends_only_when_one_store_has_every_byte_for_every_recipient(
+            bytes in 0..60_usize,
+            steps in prop::collection::vec((0..5_u8, 1..20_usize), 0..60),
+        ) {
+            let (mut upload, mut now, mut store) = (Upload::new(bytes, 3), Instant::now(), 0);
+            let mut stored = vec![vec![None::<Vec<bool>>; 2]; 3];
+            // Each step may be at a node with another chunk size. After the faults, every copy is stored.
+            let mut steps = steps.into_iter().chain(std::iter::repeat_n((0, 7), 200));
+            while !upload.is_over() {
+                let (fault, chunk_bytes) = steps.next().unwrap();
+                now += LONGEST_BACKOFF;
+                frames(&mut upload, Cut { chunk_bytes, copies_per_frame: 2 }, now);
+                let Frame { range, recipients, is_query } = upload.oldest_frame().unwrap().clone();
+                match fault {
+                    2 => drop(upload.refused(None, now)),
+                    3 => {
+                        store = chunk_bytes % 2;
+                        upload.disconnected();
+                        upload.move_to(store);
+                    }
+                    4 => upload.refused(None, now).into_iter().for_each(|(to, _)| upload.ask_first(to)),
+                    _ if is_query => upload.stored(),
+                    _ => {
+                        stored[recipients[0]][store].get_or_insert(vec![false; bytes])[range].fill(true);
+                        upload.stored();
                     }
                 }
-                prop_assert_eq!(stored, vec![Some(vec![true; bytes]); 3]);
-                prop_assert_eq!(upload.stored_bytes(), bytes);
             }
+            prop_assert!(stored.iter().all(|stores| stores.contains(&Some(vec![true; bytes]))));
+            prop_assert_eq!(upload.stored_bytes(), bytes);
         }
+    }
 }

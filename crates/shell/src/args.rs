@@ -82,7 +82,8 @@ pub struct SendArgs {
     /// The media type of the attachment, such as image/jpeg
     #[arg(long = "type", value_name = "TYPE", requires = "attachments", value_parser = at_most::<MAX_TYPE_BYTES>)]
     pub(super) media_type: Option<String>,
-    /// Delete one of your attachments at the relay instead of sending. --json prints its id as "attachment"
+    /// Delete one of your attachments at the relay instead of sending. --json prints its id as "attachment". Exits
+    /// with code 1 if your key has no such attachment
     #[arg(long, value_name = "ID", value_parser = attachment_id, conflicts_with_all = SENDING)]
     pub(super) withdraw: Vec<AttachmentId>,
     /// Have the relay delete the message if it is not fetched within this time, such as 30s, 15m or 7d
@@ -127,7 +128,8 @@ pub struct ReceiveArgs {
     #[arg(long, value_name = "KIND", value_delimiter = ',')]
     pub(super) discard: Vec<Discard>,
     /// Delete the waiting messages of a sender, and have the relay drop its later ones. Give an id, "others" for the
-    /// senders that --from leaves out, or "unreadable" for those of blobs that cannot be decrypted
+    /// senders that --from leaves out, or "unreadable" for those of blobs that cannot be decrypted. Only a sender with
+    /// a waiting message can be refused, and the command exits with code 1 if there is none
     #[arg(long, value_name = "WHOM", value_delimiter = ',', value_parser = refuse)]
     pub(super) refuse: Vec<Refuse>,
     /// List the refused senders instead of receiving

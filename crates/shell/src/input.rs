@@ -1,19 +1,17 @@
 //! The files and streams that `send` reads.
 
-use std::fs::{File, Metadata};
+use std::fs::File;
 use std::io::{self, Cursor, IsTerminal, Read, Seek, stdin};
-use std::ops::Range;
 use std::os::fd::AsFd;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
-use bytes::Bytes;
 use rustix::io::ioctl_fionread;
 
+use super::regular::Regular;
 use super::status::note;
-use waystation_client::outbox::Source;
 use waystation_platform::unnamed_file;
 use waystation_wire::blob::MAX_MESSAGE_BYTES;
 
@@ -103,8 +101,8 @@ fn prepare(mut file: File, is_attachment: bool) -> io::Result<Opened> {
         // Whoever shares standard input with this command expects it to be used up.
         file.seek(io::SeekFrom::Start(metadata.len()))?;
         return Ok(match is_attachment || metadata.len() > most {
-            true => Opened::Attachment(Attached::File(Regular { file, metadata }.into())),
-            false => Opened::Message(Regular { file, metadata }),
+            true => Opened::Attachment(Attached::File(Regular::in_background(file, metadata)?)),
+            false => Opened::Message(Regular::new(file, metadata)),
         });
     }
     if is_attachment {
@@ -118,41 +116,9 @@ fn prepare(mut file: File, is_attachment: bool) -> io::Result<Opened> {
     // Each chunk of a message carries the size of the whole, so the stream has to end first.
     let mut copy = unnamed_file()?;
     if io::copy(&mut (&file).take(most + 1), &mut copy)? <= most {
-        return Ok(Opened::Message(Regular { metadata: copy.metadata()?, file: copy }));
+        let metadata = copy.metadata()?;
+        return Ok(Opened::Message(Regular::new(copy, metadata)));
     }
     copy.rewind()?;
     Ok(Opened::Attachment(Attached::Stream(Box::new(copy.chain(file)))))
-}
-
-/// A regular file, up to the size that it had when it was opened.
-pub(super) struct Regular {
-    file: File,
-    pub(super) metadata: Metadata,
-}
-
-impl Regular {
-    /// Whether the file is longer than it was. Nothing tells whether its first part has changed too.
-    pub(super) fn has_grown(&self) -> bool {
-        self.file.metadata().is_ok_and(|now| now.len() > self.metadata.len())
-    }
-
-    /// Fails if the file has been rewritten, which would mix two versions. It may grow, as a log does.
-    pub(super) fn read_at(&self, offset: u64, most: u64) -> io::Result<Vec<u8>> {
-        let mut data = vec![0; most.min(self.metadata.len().saturating_sub(offset)) as usize];
-        let (read, now) = (self.file.read_exact_at(&mut data, offset), self.file.metadata()?);
-        if now.len() <= self.metadata.len() && now.modified()? != self.metadata.modified()? {
-            return Err(io::Error::other("the file has changed while it was being sent"));
-        }
-        read.map(|()| data)
-    }
-}
-
-impl Source for Regular {
-    fn size(&self) -> usize {
-        self.metadata.len() as usize
-    }
-
-    fn read(&self, range: Range<usize>) -> io::Result<Bytes> {
-        self.read_at(range.start as u64, range.len() as u64).map(Bytes::from)
-    }
 }

@@ -7,7 +7,7 @@
 //! | `args` | the arguments, and the relay that they describe |
 //! | `key` | the key file |
 //! | `send`, `receive` | the two commands |
-//! | `input` | the files and streams that are sent |
+//! | `input`, `regular` | the files and streams that are sent; reads one version of a file that may change |
 //! | `attach`, `checkpoint` | uploads an attachment; lets a later run continue that |
 //! | `downloads` | fetches and releases attachments in the background |
 //! | `folder`, `partial`, `names` | the directory of `--output`, its unfinished files, and safe names |
@@ -34,6 +34,7 @@ pub mod process;
 mod queue;
 mod receive;
 mod refusing;
+mod regular;
 mod send;
 pub mod small_client;
 mod status;

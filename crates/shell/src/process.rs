@@ -2,6 +2,7 @@
 
 use std::io::{ErrorKind, Write};
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -19,6 +20,8 @@ const EXIT_PARTIAL: u8 = 75;
 /// Timeout for blocking threads to end after the command: a lookup at a name server that does not answer would delay
 /// the exit for half a minute.
 const THREADS_TIMEOUT: Duration = Duration::from_secs(2);
+
+static IS_OUTPUT_CLOSED: AtomicBool = AtomicBool::new(false);
 
 /// Why a command failed. Each variant has its exit code.
 #[derive(Debug, thiserror::Error)]
@@ -50,11 +53,22 @@ impl Failure {
     }
 }
 
-/// Prints a line. Exits with success if the reader has closed the pipe, as `head` does.
+/// Prints a line, or exits with 1 if it cannot be written. If the reader has only closed the pipe, as `head` does, the
+/// command goes on, because its exit code must still tell whether it has done its work.
 pub fn print_line(line: std::fmt::Arguments<'_>) {
-    if writeln!(std::io::stdout(), "{line}").is_err_and(|error| error.kind() == ErrorKind::BrokenPipe) {
-        std::process::exit(0);
+    match writeln!(std::io::stdout(), "{line}") {
+        Ok(()) => {}
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => IS_OUTPUT_CLOSED.store(true, Ordering::Relaxed),
+        Err(error) => {
+            drop(writeln!(std::io::stderr(), "cannot write to standard output: {error}"));
+            std::process::exit(1);
+        }
     }
+}
+
+/// Whether [`print_line`] has found that nobody reads any more. A command that only prints, and never ends, stops then.
+pub fn is_output_closed() -> bool {
+    IS_OUTPUT_CLOSED.load(Ordering::Relaxed)
 }
 
 /// Prints clap's message. Help and version are successes.

@@ -102,7 +102,8 @@ pub fn receive(arguments: ReceiveArgs, environment: &Environment) -> Result<(), 
     if list_refused || !allow.is_empty() {
         return Ok(block_on(refusing::manage(Inbox::new(dialer, Wanted::Nobody), allow, list_refused, json))?);
     }
-    let inbox = Inbox::new(dialer.clone(), wanted(senders, &refuse));
+    let mut inbox = Inbox::new(dialer.clone(), wanted(senders, &refuse));
+    let refusing = Refusing::new(refuse, follow, &mut inbox);
     let output = Arc::new(Output::new(output, own_id, json)?);
 
     let left_behind = block_on_one_worker(async {
@@ -113,7 +114,7 @@ pub fn receive(arguments: ReceiveArgs, environment: &Environment) -> Result<(), 
             unconfirmed: Vec::new(),
             sweep_at: Instant::now(),
             exec: exec.map(|command| Exec::new(command, dialer, reply, follow)),
-            refusing: Refusing::new(refuse),
+            refusing,
             status,
             stop: cancelled_by_signal()?,
             follows: follow,
@@ -127,15 +128,17 @@ pub fn receive(arguments: ReceiveArgs, environment: &Environment) -> Result<(), 
         let result = receiver.run().await;
         receiver.close_downloads().await;
         receiver.status.clear();
-        if result.is_ok() {
-            receiver.refusing.shortfalls().for_each(|text| receiver.status.warn(&text));
-        }
-        let left_behind = receiver.left_behind.take().filter(|_| !follow);
+        // A signal is the normal end of a follower, unless it still waits for a number of messages.
+        let is_cut_short = count.is_some() && receiver.remaining > 0;
+        let left_behind = receiver.left_behind.take().filter(|_| !follow || is_cut_short);
         // The messages that were written before a failure must not come again either.
         let closed = await_confirmation(receiver.inbox.close(), &receiver.stop).await;
         result.and(closed.and_then(|()| receiver.output.forget(&receiver.unconfirmed)))?;
+        let missed =
+            (receiver.has_missed_file && !follow).then(|| "the output lacks an attachment that is gone".into());
+        let undone = Vec::from_iter(receiver.refusing.shortfalls().chain(missed));
         let rest = left_behind.as_ref().map(|reason| format!(", and {reason}")).unwrap_or_default();
-        ensure!(follow || !receiver.has_missed_file, "the output lacks an attachment that is gone{rest}");
+        ensure!(undone.is_empty(), "{}{rest}", undone.join("\n"));
         Ok(left_behind)
     })?;
     left_behind.map_or(Ok(()), |reason| Err(Failure::Partial(reason)))
@@ -179,7 +182,10 @@ impl Receiver {
     }
 
     fn has_work(&mut self) -> bool {
-        if self.exec.as_mut().is_some_and(|exec| exec.queue.may_refetch()) || self.downloads.may_refetch() {
+        if self.exec.as_mut().is_some_and(|exec| exec.queue.may_refetch())
+            || self.downloads.may_refetch()
+            || (self.is_ending && self.remaining > 0 && self.refusing.may_refetch())
+        {
             self.inbox.refetch();
             self.is_ending = false;
         }
@@ -213,6 +219,7 @@ impl Receiver {
                     self.leave_behind(failure);
                 }
             }
+            Event::Answer((Request::List, result)) => self.refusing.listed(&result.unwrap_or_default()),
             Event::Answer((_, result)) => {
                 let step = self.exec.as_mut().and_then(|exec| exec.replied(result.map(drop)));
                 self.take_step(step).await?;

@@ -21,6 +21,9 @@ use waystation_wire::vauchi::extensions::RefusedSender;
 /// over.
 const MAX_PENDING: usize = 16;
 
+/// Most times that the backlog is fetched again to find further senders of unreadable blobs.
+const MAX_ROUNDS: u32 = 8;
+
 /// The refusals of one run of `receive --refuse`.
 pub(super) struct Refusing {
     wanted: Vec<Refuse>,
@@ -28,6 +31,14 @@ pub(super) struct Refusing {
     pending: HashSet<Option<ClientId>>,
     /// The wishes that have neither led to a refusal nor been reported as failed.
     unmatched: Vec<Refuse>,
+    /// The latest reason why a sender cannot be refused at all.
+    failure: Option<String>,
+    /// The number of unreadable blobs that were left at the relay. Only the relay knows whether they are from the
+    /// sender who is being refused, so those that outlast the refusal are fetched again.
+    left: usize,
+    /// `None` if the command follows its mailbox, and so gets another chance at each sender's next blob.
+    rounds_left: Option<u32>,
+    awaits_list: bool,
     has_passed_over: bool,
     has_failed: bool,
 }
@@ -43,8 +54,32 @@ impl Refuse {
 }
 
 impl Refusing {
-    pub(super) fn new(wanted: Vec<Refuse>) -> Self {
-        Self { unmatched: wanted.clone(), wanted, pending: HashSet::new(), has_passed_over: false, has_failed: false }
+    /// Asks for the list of refused senders if the user names one, who may be refused already.
+    pub(super) fn new(wanted: Vec<Refuse>, follows: bool, inbox: &mut Inbox) -> Self {
+        let is_sender = |refuse: &Refuse| matches!(refuse, Refuse::Sender(_));
+        let awaits_list = wanted.iter().any(is_sender);
+        if awaits_list {
+            inbox.ask(Request::List);
+        }
+        Self {
+            // For a follower, the other wishes are rules for whoever may come.
+            unmatched: wanted.iter().copied().filter(|refuse| is_sender(refuse) || !follows).collect(),
+            wanted,
+            pending: HashSet::new(),
+            failure: None,
+            left: 0,
+            rounds_left: (!follows).then_some(MAX_ROUNDS),
+            awaits_list,
+            has_passed_over: false,
+            has_failed: false,
+        }
+    }
+
+    /// Takes the list of the senders who were refused before this run.
+    pub(super) fn listed(&mut self, senders: &[RefusedSender]) {
+        let is_listed = |id: &ClientId| senders.iter().any(|it| !it.muted && it.sender_id == Some(id.to_string()));
+        self.unmatched.retain(|refuse| !matches!(refuse, Refuse::Sender(id) if is_listed(id)));
+        self.awaits_list = false;
     }
 
     /// Deletes a blob that is not taken, and has the relay refuse its sender, if the user has asked for that. `from` is
@@ -55,15 +90,17 @@ impl Refusing {
             self.pending.len() < MAX_PENDING || from.is_some_and(|id| self.wanted.contains(&Refuse::Sender(id)));
         if is_named && !self.has_failed && has_room && self.pending.insert(from) {
             inbox.ask(Request::Refuse(blob, from));
+        } else if is_named && !self.has_failed && from.is_none() && self.rounds_left > Some(0) {
+            self.left += 1;
         } else if is_named {
-            self.has_passed_over |= !self.pending.contains(&from);
+            self.has_passed_over |= from.is_none() || !self.pending.contains(&from);
             inbox.delete(blob);
         }
         is_named
     }
 
-    /// Deletes the blob of an answered refusal, and describes a failure. After one such as a full list, no further
-    /// sender is refused.
+    /// Deletes the blob of an answered refusal, and describes a failure that [`Refusing::shortfalls`] will not report.
+    /// After one such as a full list, no further sender is refused.
     pub(super) fn answered(
         &mut self,
         inbox: &mut Inbox,
@@ -82,9 +119,15 @@ impl Refusing {
         if failure == Some(explain("unavailable")) {
             return failure.map(|cause| format!("a sender cannot be refused yet: {cause}"));
         }
-        self.has_failed |= failure.is_some();
         inbox.delete(blob);
-        failure.map(|cause| format!("a sender cannot be refused, so only its messages are deleted: {cause}"))
+        let cause = failure?;
+        self.has_failed |= cause != explain("anonymous");
+        let failure = format!("a sender cannot be refused, so only its messages are deleted: {cause}");
+        if self.rounds_left.is_none() {
+            return Some(failure);
+        }
+        self.failure = Some(failure);
+        None
     }
 
     /// Describes the refusals that the user has asked for and not got.
@@ -97,12 +140,22 @@ impl Refusing {
             };
             format!("--refuse {whom} has refused nobody, because that takes a message that is still waiting")
         });
-        let passed_over = "some senders were not refused, and only their messages were deleted".to_owned();
-        unmatched.filter(|_| !self.has_failed).chain(self.has_passed_over.then_some(passed_over))
+        let has_passed_over = self.rounds_left.is_some() && (self.has_passed_over || self.left > 0);
+        let passed_over = has_passed_over.then(|| "some senders were not refused, and can write again".to_owned());
+        unmatched.chain(self.failure.clone()).chain(passed_over)
     }
 
     pub(super) fn is_settled(&self) -> bool {
-        self.pending.is_empty()
+        self.pending.is_empty() && !self.awaits_list
+    }
+
+    /// Returns true once when the unreadable blobs that were left at the relay are due to be fetched again.
+    pub(super) fn may_refetch(&mut self) -> bool {
+        let is_due = self.left > 0 && self.is_settled();
+        if is_due {
+            (self.left, self.rounds_left) = (0, self.rounds_left.map(|rounds| rounds - 1));
+        }
+        is_due
     }
 }
 
@@ -165,8 +218,8 @@ pub(crate) mod tests {
 
     #[test]
     fn a_flood_of_keys_waits_for_few_refusals_and_the_rest_are_refused_at_their_next_blob() {
-        let (mut refusing, mut inbox) =
-            (Refusing::new(vec![Refuse::Others]), Inbox::new(idle_dialer(), Wanted::Nobody));
+        let mut inbox = Inbox::new(idle_dialer(), Wanted::Nobody);
+        let mut refusing = Refusing::new(vec![Refuse::Others], false, &mut inbox);
         let blob: BlobId = "00000000-0000-7000-8000-000000000000".parse().unwrap();
         let senders: Vec<_> = (0..100).map(|number| Some(ClientId([number; 32]))).collect();
         for from in &senders {

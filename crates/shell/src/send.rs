@@ -1,7 +1,7 @@
 //! `waystation send`: encrypts standard input or files for the recipients, and succeeds once the relay has stored them.
 
 use std::collections::{BTreeSet, HashSet};
-use std::io::{Write, stdout};
+use std::io::{self, ErrorKind, Write, stdout};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
@@ -15,7 +15,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 
 use super::attach::{Attacher, Sent, Upload};
-use super::input::{Attached, Input, Opened, Regular, is_stdin_ignored};
+use super::input::{Attached, Input, Opened, is_stdin_ignored};
+use super::regular::Regular;
 use super::status::{Status, note, print};
 use super::{SendArgs, cancelled_by_signal, checkpoint, key};
 use crate::Environment;
@@ -58,7 +59,7 @@ pub fn send(arguments: SendArgs, environment: &Environment) -> Result<(), Failur
     let folders = checkpoint::folders(environment, &key.key);
     if !withdraw.is_empty() {
         let dialer = Dialer::new(relay, key::read(&key.key)?, status.clone());
-        return Ok(block_on(withdraw_all(&dialer, withdraw, &folders, &status))?);
+        return Ok(block_on(withdraw_all(&dialer, withdraw, &folders))?);
     }
     if files.is_empty() && attachments.is_empty() {
         files.push("-".into());
@@ -167,31 +168,27 @@ async fn send_prepared(
 /// Tells the user what has become of an input, except for its failures, which are returned.
 fn report(sent: &Sent, path: Option<&Path>, has_grown: bool, status: &Status, json: bool) -> Vec<String> {
     status.clear();
-    if json {
-        sent.outcomes.iter().for_each(|outcome| print_json(outcome, sent, path));
-    }
+    let printed = sent.outcomes.iter().filter(|_| json).try_for_each(|outcome| print_json(outcome, sent, path));
     let name = path.map_or("the message".to_owned(), |path| path.display().to_string());
     if has_grown && sent.outcomes.iter().any(|outcome| outcome.failure.is_none()) {
-        status.warn(&format!(
-            "{name} has grown while it was being sent, so the copy has only its first {} bytes. If the file was also \
-             changed in place, as a database is, the copy is damaged",
-            sent.size
-        ));
+        let size = sent.size;
+        status.warn(&format!("{name} has grown while it was being sent, so the copy has only its first {size} bytes"));
     }
     if sent.outcomes.iter().all(|outcome| outcome.failure.is_none()) {
         let id = sent.attachment.map(|id| format!(" as the attachment {id}")).unwrap_or_default();
         note(&format!("The relay has stored {name} ({}){id}.", DecimalBytes(sent.size)));
     }
-    describe_failures(&name, &sent.outcomes)
+    let mut failures = describe_failures(&name, &sent.outcomes);
+    // A reader that has gone away wants no result, whereas a full disk loses one that is wanted.
+    let unprinted = printed.err().filter(|error| error.kind() != ErrorKind::BrokenPipe);
+    failures.extend(unprinted.map(|error| format!("cannot print the result for {name}: {error}")));
+    failures
 }
 
-async fn withdraw_all(
-    dialer: &Dialer,
-    ids: Vec<AttachmentId>,
-    folders: &[PathBuf],
-    status: &Status,
-) -> anyhow::Result<()> {
-    let transfers = Transfers::new(dialer);
+/// Withdraws all attachments, and fails unless each of them was there.
+async fn withdraw_all(dialer: &Dialer, mut ids: Vec<AttachmentId>, folders: &[PathBuf]) -> anyhow::Result<()> {
+    let (transfers, mut seen, mut failures) = (Transfers::new(dialer), HashSet::new(), Vec::new());
+    ids.retain(|id| seen.insert(id.0));
     for id in ids {
         checkpoint::forget(folders, id).context("cannot delete the checkpoint of the upload")?;
         // The relay confirms any withdrawal, because it also applies it to the stores that are down.
@@ -201,18 +198,21 @@ async fn withdraw_all(
         };
         match found.with_context(|| format!("cannot withdraw {id}"))? {
             Ok(()) => {}
-            Err(error) if error.is_gone() => status.warn(&format!(
+            Err(error) if error.is_gone() => failures.push(format!(
                 "nothing was withdrawn, because this key has no attachment {id}: either another key has sent it, or \
                  it has been fetched, has been withdrawn or has expired"
             )),
-            Err(error) => status.warn(&format!("{id} is withdrawn if this key has sent it, which is unknown: {error}")),
+            Err(error) => {
+                failures.push(format!("{id} is withdrawn if this key has sent it, which is unknown: {error}"))
+            }
         }
     }
     transfers.close().await;
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
     Ok(())
 }
 
-fn print_json(Outcome { to, id, failure, .. }: &Outcome, sent: &Sent, file: Option<&Path>) {
+fn print_json(Outcome { to, id, failure, .. }: &Outcome, sent: &Sent, file: Option<&Path>) -> io::Result<()> {
     let status = if failure.is_none() { "stored" } else { "failed" };
     let mut line = json!({ "id": id.to_string(), "to": to.to_string(), "size": sent.size, "status": status });
     let (file, attachment) = (file.map(|path| path.display().to_string()), sent.attachment.map(|id| id.to_string()));
@@ -221,8 +221,7 @@ fn print_json(Outcome { to, id, failure, .. }: &Outcome, sent: &Sent, file: Opti
             line[name] = value.into();
         }
     }
-    // A reader that has gone away must not stop the sending, and the exit code still tells the result.
-    drop(writeln!(stdout(), "{line}"));
+    writeln!(stdout(), "{line}")
 }
 
 /// Returns a line for each recipient for whom the message has failed, or a single line if it has failed alike for all.

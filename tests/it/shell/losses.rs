@@ -59,6 +59,43 @@ async fn a_message_starts_over_when_the_node_with_its_first_chunks_is_down() {
 }
 
 #[tokio::test]
+async fn a_message_starts_over_when_a_balancer_leads_to_another_store() {
+    for input in ["--file photo", "< <(cat photo)"] {
+        let ((node, shell), first) = (Shell::at_new_node(&[]).await, TestNode::start(&[]).await);
+        let (proxy, photo) = (TcpProxy::start(&[first.public]).await, shell.random_file("photo", 3_000_000));
+        proxy.stall_after(2_300_000);
+        let sender = shell.start(&format!("{SEND} --url ws://{} {input}", proxy.address));
+        until("the upload stalls", || proxy.has_stalled()).await;
+        go_on_at(&proxy, node.public);
+        let sent = ended(sender).await;
+        assert!(sent.code == Some(0) && sent.stderr.contains("starts over"), "{}", sent.stderr);
+        assert!(shell.run(RECEIVE).await.stdout == photo);
+    }
+}
+
+#[tokio::test]
+async fn a_message_and_a_reply_get_through_a_bad_line_to_nodes_that_take_turns() {
+    for is_reply in [false, true] {
+        let ((node, shell), other) = (Shell::at_new_node(&[]).await, TestNode::start(&[]).await);
+        let (proxy, photo) =
+            (TcpProxy::start(&[node.public, other.public]).await, shell.random_file("photo", 3_000_000));
+        // Each connection lasts until its first chunk is confirmed, and none carries the whole photo.
+        proxy.break_after(2_300_000);
+        let alice = shell.id("alice").await;
+        let line = match is_reply {
+            true => format!(
+                "waystation send --key bob.key {alice} </dev/null && \
+                 waystation receive --key alice.key --count 1 --reply --exec 'cat photo'"
+            ),
+            false => "waystation send --key alice.key --file photo $BOB".to_owned(),
+        };
+        shell.succeeds(&format!("{line} --url ws://{}", proxy.address)).await;
+        let fetch = async |at: &TestNode| shell.run(&format!("{RECEIVE} --url ws://{}", at.public)).await.stdout;
+        assert!(fetch(&node).await == photo || fetch(&other).await == photo, "no store has the whole photo");
+    }
+}
+
+#[tokio::test]
 async fn a_file_starts_over_and_a_stream_fails_when_chunks_are_lost() {
     for (input, code, blobs) in [("--attach photo", 0, 3 + 2), ("--attach <(cat photo)", 1, 0)] {
         // The second node knows nothing of the first, and so is sure that the chunks do not exist.

@@ -10,6 +10,7 @@ mod lines; // slow, broken and frozen connections
 mod losses; // attachments whose chunks are on a node that has died
 mod many_files; // attachments whose transfers overlap
 mod messages; // text, files, recipients and lifetimes
+mod order; // messages that the relay delivers before earlier ones
 mod output; // pipes, full disks and terminals
 mod peers; // libp2p peers
 mod resuming; // attachments through kills and outages

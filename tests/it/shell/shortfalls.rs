@@ -1,7 +1,7 @@
-//! A command says when it has not done all that it was asked.
+//! A command fails, and says why, when it has not done all that it was asked.
 
 use super::lines::behind_proxy;
-use super::{Shell, ended, json_lines};
+use super::{Shell, ended, interrupted, json_lines};
 use crate::support::until;
 
 const SEND: &str = "waystation send --key alice.key";
@@ -13,26 +13,46 @@ async fn is_quiet(shell: &Shell, line: &str) {
 }
 
 #[tokio::test]
-async fn a_refusal_that_matches_nothing_is_reported() {
+async fn a_refusal_that_matches_nothing_fails_unless_the_sender_is_refused_already() {
     let (_node, shell) = Shell::at_new_node(&[]).await;
     let (alice, carol) = (shell.id("alice").await, shell.id("carol").await);
     for whom in [&carol, "others", "unreadable"] {
-        let warning = format!("--refuse {whom} has refused nobody");
-        shell.fails(&format!("{RECEIVE} --from {alice} --refuse {whom}"), 0, &warning).await;
+        let cause = format!("--refuse {whom} has refused nobody");
+        shell.fails(&format!("{RECEIVE} --from {alice} --refuse {whom}"), 1, &cause).await;
     }
     shell.send_to_bob("spam").await;
-    let refused = shell.fails(&format!("{RECEIVE} --refuse {alice},{carol}"), 0, &carol).await;
+    let refused = shell.fails(&format!("{RECEIVE} --refuse {alice},{carol}"), 1, &carol).await;
     assert!(!refused.stderr.contains(&alice), "{}", refused.stderr);
+    is_quiet(&shell, &format!("{RECEIVE} --refuse {alice}")).await;
 }
 
 #[tokio::test]
-async fn a_withdrawal_that_matches_nothing_is_reported() {
+async fn a_signal_is_a_failure_for_a_follower_only_if_it_still_waits_for_messages() {
+    for (options, code) in [("--count 2", 75), ("--refuse unreadable", 0)] {
+        let (node, shell) = Shell::at_new_node(&[]).await;
+        shell.send_to_bob("text").await;
+        let follower = shell.start(&format!("exec {RECEIVE} --follow {options} >/dev/null"));
+        until("the message is received", || node.count_blobs() == 0).await;
+        assert_eq!(interrupted(follower).await.code, Some(code), "{options}");
+    }
+}
+
+#[tokio::test]
+async fn a_result_that_cannot_be_printed_is_a_failure() {
+    let (_node, shell) = Shell::at_new_node(&[]).await;
+    for line in ["waystation id --key bob.key", "waystation postgres-schema", &format!("{SEND} --json $BOB")] {
+        shell.fails(&format!("{line} >/dev/full"), 1, "No space left").await;
+    }
+}
+
+#[tokio::test]
+async fn a_withdrawal_that_matches_nothing_fails() {
     let (_node, shell) = Shell::at_new_node(&[]).await;
     let sent = json_lines(shell.succeeds(&format!("echo file | {SEND} --json --attach - $BOB")).await.as_bytes());
     let withdraw = format!("waystation send --withdraw {} --key", sent[0]["attachment"]);
-    shell.fails(&format!("{withdraw} bob.key"), 0, "nothing was withdrawn").await;
+    shell.fails(&format!("{withdraw} bob.key"), 1, "nothing was withdrawn").await;
     is_quiet(&shell, &format!("{withdraw} alice.key")).await;
-    shell.fails(&format!("{withdraw} alice.key"), 0, "nothing was withdrawn").await;
+    shell.fails(&format!("{withdraw} alice.key"), 1, "nothing was withdrawn").await;
 }
 
 #[tokio::test]
@@ -65,5 +85,21 @@ async fn a_file_that_grows_is_sent_as_far_as_it_went_and_reported() {
         let sent = ended(sender).await;
         assert!(sent.code == Some(0) && sent.stderr.contains("photo has grown"), "{}", sent.stderr);
         assert!(shell.run(RECEIVE).await.stdout == photo);
+    }
+}
+
+#[tokio::test]
+async fn a_file_that_grows_and_is_changed_where_it_was_not_read_yet_fails() {
+    for option in ["--attach", "--file"] {
+        let (node, proxy, shell, _) = behind_proxy().await;
+        shell.succeeds("truncate -s 6000000 database").await;
+        proxy.stall_after(100_000);
+        let sender = shell.start(&format!("{SEND} {option} database $BOB"));
+        until("the upload stalls", || proxy.has_stalled()).await;
+        shell.succeeds("printf 'two pages' | dd of=database bs=1 seek=5999999").await;
+        proxy.stall_after(usize::MAX);
+        let sent = ended(sender).await;
+        assert!(sent.code == Some(1) && sent.stderr.contains("has changed"), "{}", sent.stderr);
+        assert_eq!((shell.bobs_mail().await, node.count_blobs()), (String::new(), 0));
     }
 }

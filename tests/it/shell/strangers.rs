@@ -1,7 +1,11 @@
-//! `receive` deletes the messages of unwanted senders, and has the relay refuse them.
+//! `receive` deletes the messages of unwanted senders, and has the relay refuse them. No stranger gets a key's mail.
+
+use serde_json::json;
 
 use super::{Shell, json_lines};
-use crate::support::post;
+use crate::support::application::{Application, handshake};
+use crate::support::mailbox::{proof, with};
+use crate::support::{TestMailbox, post};
 
 const RECEIVE: &str = "waystation receive --key bob.key";
 
@@ -45,19 +49,58 @@ async fn a_refused_sender_is_listed_and_stays_out_until_it_is_allowed() {
 }
 
 #[tokio::test]
-async fn the_sender_of_junk_is_refused_although_it_has_no_id() {
+async fn each_sender_of_junk_is_refused_although_it_has_no_key() {
     let (node, shell) = Shell::at_new_node(&[]).await;
     let path = format!("/v1/mailboxes/{}", shell.id("bob").await);
-    let post_junk = async || post(node.public, &path, &serde_json::json!("junk")).await.expect(201);
-    for _ in 0..3 {
-        post_junk().await;
+    let post_junk = async |sender: &str| {
+        post(node.public, &format!("{path}?sender_id={sender}"), &json!("junk")).await.expect(201);
+    };
+    for sender in ["one", "one", "two", "one"] {
+        post_junk(sender).await;
     }
     shell.succeeds(&format!("{RECEIVE} --refuse unreadable")).await;
-    post_junk().await;
+    tokio::join!(post_junk("one"), post_junk("two"));
     assert_eq!(node.count_blobs(), 0);
     let listed = json_lines(shell.succeeds(&format!("{RECEIVE} --list-refused --json")).await.as_bytes());
-    assert!(listed.len() == 1 && listed[0]["from"].is_null(), "{listed:?}");
+    assert_eq!(listed.len(), 2, "{listed:?}");
     shell.succeeds(&format!("{RECEIVE} --allow {}", listed[0]["id"])).await;
-    post_junk().await;
+    tokio::join!(post_junk("one"), post_junk("two"));
     assert_eq!(node.count_blobs(), 1);
+}
+
+#[tokio::test]
+async fn an_anonymous_sender_cannot_be_refused_and_protects_no_other() {
+    let (node, shell) = Shell::at_new_node(&[]).await;
+    let path = format!("/v1/mailboxes/{}", shell.id("bob").await);
+    for query in ["", "?sender_id=pest"] {
+        post(node.public, &format!("{path}{query}"), &json!("junk")).await.expect(201);
+    }
+    shell.fails(&format!("{RECEIVE} --refuse unreadable"), 1, "(anonymous)").await;
+    assert_eq!(
+        (node.count_blobs(), shell.succeeds(&format!("{RECEIVE} --list-refused")).await.lines().count()),
+        (0, 1)
+    );
+}
+
+#[tokio::test]
+async fn the_first_message_for_a_key_is_not_given_to_a_client_without_that_key() {
+    let (node, shell) = Shell::at_new_node(&[]).await;
+    let bob = shell.id("bob").await;
+    shell.send_to_bob("Hello, Bob").await;
+    let backlog = Application::open(node.public, handshake(&bob)).await.backlog().await;
+    assert_eq!(backlog, (vec![], "not_owner".to_owned()));
+    let thief = with(proof(1), json!({"routing_token": bob}));
+    Application::attempt(node.public, thief).await.expect_refusal("h", "not_owner").await;
+    assert_eq!(shell.bobs_mail().await, "Hello, Bob\n");
+}
+
+#[tokio::test]
+async fn nothing_is_sent_to_a_key_whose_id_is_a_routing_token_until_that_key_has_connected() {
+    let (node, shell) = Shell::at_new_node(&[]).await;
+    let thief = with(proof(1), json!({"routing_token": shell.id("bob").await}));
+    TestMailbox::with(node.public, &thief).await.close().await;
+    shell.fails("echo secret | waystation send --key alice.key $BOB", 1, "routing token").await;
+    assert_eq!((node.count_blobs(), shell.bobs_mail().await), (0, String::new()));
+    shell.send_to_bob("secret").await;
+    assert_eq!(shell.bobs_mail().await, "secret\n");
 }
