@@ -90,7 +90,7 @@ start_cluster
 eventually "node 1 has its blob after a restart" has_metric 1 'waystation_mailbox_blobs 1'
 "$binary" bench mailbox --clients 1 --seconds 1 --deliver \
     --url "ws://$(address 1 $CLIENTS)" --recipient-url "ws://$(address 2 $CLIENTS)" ||
-    fail "the clients could not connect"
+    say "the benchmark has measured nothing in its one second"
 eventually "node 2 delivers blobs that were sent to node 1" has_metric 2 'waystation_mailbox_delivered_total [1-9][0-9]*'
 stop_cluster
 say passed

@@ -72,7 +72,7 @@ pub(super) enum Command {
         /// Retry a failed check for up to this many seconds.
         #[arg(long, value_name = "SECONDS", default_value_t = 0)]
         wait: u32,
-        /// The nodes to check, each as `http://host:port` or as the full URL of /health or /problems.
+        /// The nodes to check, each as `http://host:port` or as the full URL of /health, /ready or /problems.
         ///
         /// Defaults to the node on this machine. RELAY_METRICS_ADDR is used if it is set, because that port stays
         /// reachable when the client port is full.
@@ -120,6 +120,7 @@ pub(super) enum Command {
     ///
     /// The default rate limits would refuse most of the load, so start the relay with higher ones, such as
     /// RELAY_VAULT_RATE_LIMIT=10000000 RELAY_CONNECTION_RATE_LIMIT=100000000 RELAY_ADDRESS_RATE_LIMIT=100000000.
+    /// Exits with code 1 if no request has succeeded, or if an idle connection could not be opened and kept.
     Bench(waystation_bench::args::BenchArgs),
     /// Generate the keys that Secrets of this pod's namespace lack. The Helm chart runs this in a Job.
     #[command(hide = true)]

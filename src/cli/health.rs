@@ -64,8 +64,8 @@ impl Probe {
 pub(super) async fn check_all(urls: &[String], probe: Probe, wait: u32) -> anyhow::Result<Vec<String>> {
     let deadline = Instant::now() + Duration::from_secs(wait.into());
     let until_passed = async |url: &String| {
-        let probe =
-            if url.trim().trim_end_matches('/').ends_with(Probe::Problems.path()) { Probe::Problems } else { probe };
+        let is_named = |stricter: &Probe| url.trim().trim_end_matches('/').ends_with(stricter.path());
+        let probe = [Probe::Ready, Probe::Problems].into_iter().find(is_named).unwrap_or(probe);
         probe_uri(url, probe)?;
         loop {
             match check(url, probe).await {
@@ -164,6 +164,13 @@ mod tests {
         let url = node(503, r#"{"status":"draining"}"#).await;
         let reason = format!("{:#}", check(&url, Probe::Health).await.unwrap_err());
         assert!(reason.contains("503") && reason.contains("draining"), "{reason}");
+    }
+
+    #[tokio::test]
+    async fn the_url_of_readiness_does_not_pass_for_a_node_that_is_only_alive() {
+        let url = node(200, "").await;
+        let reason = check_all(&[format!("{url}/ready")], Probe::Health, 0).await.unwrap_err().to_string();
+        assert!(reason.contains("is not ready"), "{reason}");
     }
 
     #[tokio::test]

@@ -26,7 +26,8 @@ def run_load(binary: Path, folder: Path, regions: Regions) -> None:
         [*blobs, second.url],
         [*blobs, remote.url, "--mailboxes", "1"],
     ]
-    _run(folder, [[binary, "bench", *load, "--seconds", SECONDS] for load in loads])
+    # Some of the load is meant to be refused, and a run fails if the limits are reached during its warm-up.
+    _run(folder, [[binary, "bench", *load, "--seconds", SECONDS] for load in loads], codes=(0, 1))
     _run(folder, [[binary, "admin", "--addr", second.addresses["ADMIN"], "offload", "--down-to", "0"]])
 
 
@@ -41,7 +42,7 @@ def run_calls(turnutils: Path, folder: Path, nodes: list[Node]) -> None:
     _run(folder, [[*client, "-p", str(node.turn_port), "127.0.0.1"] for node in nodes])
 
 
-def _run(folder: Path, commands: list[list[str | Path]]) -> None:
+def _run(folder: Path, commands: list[list[str | Path]], codes: tuple[int, ...] = (0,)) -> None:
     """Runs all commands at one time, until each is done."""
     with ExitStack() as running:
         clients = [
@@ -49,4 +50,4 @@ def _run(folder: Path, commands: list[list[str | Path]]) -> None:
             for number, command in enumerate(commands)
         ]
         for client in clients:
-            client.finish(TIMEOUT_SECONDS)
+            client.finish(TIMEOUT_SECONDS, codes)

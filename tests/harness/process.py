@@ -63,9 +63,9 @@ class Process:
         self._process.kill()
         self._process.wait()
 
-    def finish(self, seconds: float) -> None:
-        """Waits until the process has done its work; raises an error if it fails or takes longer."""
-        if (code := self._process.wait(seconds)) != 0:
+    def finish(self, seconds: float, codes: tuple[int, ...] = (0,)) -> None:
+        """Waits until the process has done its work; raises an error if it ends with another code or takes longer."""
+        if (code := self._process.wait(seconds)) not in codes:
             raise RuntimeError(f"{self._name} ended with {code}:\n{self._last_lines()}")
 
     def _last_lines(self) -> str:

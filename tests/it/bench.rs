@@ -6,6 +6,7 @@ use waystation::bench::idle::Idle;
 use waystation::bench::load::Load;
 use waystation::client::url::RelayUrl;
 
+use crate::support::process::waystation;
 use crate::support::{TestNode, until_async};
 
 /// A busy machine must not make the node refuse a part of the load.
@@ -42,4 +43,15 @@ async fn an_idle_run_opens_and_keeps_all_connections() {
     let idle = Idle { url: url(&node), connections: 100, hold: Duration::ZERO, sources: vec![], processes: vec![] };
     let report = idle.run().await.unwrap();
     assert_eq!((report.open, report.lost, report.refused.len()), (100, 0, 0), "{report}");
+}
+
+#[tokio::test]
+async fn a_run_that_has_stored_nothing_fails_after_its_report() {
+    let node = TestNode::start(&[("RELAY_MAX_STORAGE_PER_USER", "1000")]).await;
+    let mut command = waystation(&["bench", "mailbox", "--clients", "1", "--payload", "2000", "--seconds", "1"]);
+    let output = command.args(["--url", &format!("ws://{}", node.public)]).output().await.unwrap();
+    assert!(
+        output.status.code() == Some(1) && String::from_utf8_lossy(&output.stdout).contains("stored: 0"),
+        "{output:?}"
+    );
 }

@@ -1,14 +1,18 @@
 //! Implements `waystation admin erase`, which deletes a user's blobs and records in every store and federated cluster.
 //! The user is given by a public key in hex or Base64, by a peer id, or by the id of a mailbox. The mailbox service
-//! does the work, and this module lists the nodes that have not confirmed it in the response.
+//! does the work, and this module lists the nodes that have not confirmed it in the response. It does the
+//! same for the purge of a single mailbox.
 
 use std::collections::BTreeSet;
 
 use tonic::Status;
 
-use super::client::key_in;
-use super::proto::{EraseResponse, NodeFailure};
+use super::client::{key_in, mailbox_id};
+use super::proto::purge_mailbox_request::Mailbox;
+use super::proto::{EraseResponse, NodeFailure, PurgeMailboxRequest, PurgeMailboxResponse};
 use super::service::Service;
+use super::sessions;
+use waystation_domain::principal::Principal;
 use waystation_domain::spelling::unquoted;
 use waystation_mailbox::MAX_NAME_BYTES;
 
@@ -36,9 +40,25 @@ impl Service {
             response.blobs += erased.blobs;
             unconfirmed.extend(erased.unconfirmed);
         }
-        response
-            .failures
-            .extend(unconfirmed.into_iter().map(|node_id| NodeFailure { node_id, error: "no answer".to_owned() }));
+        response.failures.extend(unconfirmed.into_iter().map(unanswered));
         Ok(response)
     }
+
+    pub(super) async fn empty_mailbox(&self, request: &PurgeMailboxRequest) -> Result<PurgeMailboxResponse, Status> {
+        let ((mailbox, _), mut failures, mut is_bound) = (sessions::mailbox(request)?, self.absent_nodes(), false);
+        let purged = self.parts.mailbox.purge_everywhere(mailbox).await;
+        let purged = purged.map_err(|error| Status::aborted(error.to_string()))?;
+        failures.extend(purged.unconfirmed.into_iter().map(unanswered));
+        if let Some(Mailbox::RoutingId(id)) = &request.mailbox {
+            for name in [Principal::mailbox_client(&mailbox_id(id)), Principal::mailbox_token(id)] {
+                let key = self.parts.cluster.claims.key_here(&name).await;
+                is_bound |= key.map_err(|error| Status::aborted(error.to_string()))?.is_some();
+            }
+        }
+        Ok(PurgeMailboxResponse { deleted: purged.blobs, hash: hex::encode(mailbox.0), is_bound, failures })
+    }
+}
+
+fn unanswered(node_id: String) -> NodeFailure {
+    NodeFailure { node_id, error: "no answer".to_owned() }
 }

@@ -174,13 +174,8 @@ calls! { |this, caller, request|
     #[ListMailboxes, Reader]
     async fn list_mailboxes(ListMailboxesRequest) -> ListMailboxesResponse { Ok(this.mailboxes(&request).await) }
 
-    #[PurgeMailbox, change(sessions::mailbox(&request).map(|(_, what)| what))]
-    async fn purge_mailbox(PurgeMailboxRequest) -> PurgeMailboxResponse {
-        let (mailbox, _) = sessions::mailbox(&request)?;
-        let purged = this.parts.mailbox.purge_everywhere(mailbox).await;
-        let deleted = purged.map_err(|error| Status::aborted(error.to_string()))?;
-        Ok(PurgeMailboxResponse { deleted, hash: hex::encode(mailbox.0) })
-    }
+    #[PurgeMailbox, change(sessions::mailbox(&request).map(|(_, what)| what)), failures]
+    async fn purge_mailbox(PurgeMailboxRequest) -> PurgeMailboxResponse { this.empty_mailbox(&request).await }
 
     #[Compact, Operator(String::new()), failures]
     async fn compact(CompactRequest) -> CompactResponse { Ok(this.compact_all().await) }

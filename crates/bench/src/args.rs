@@ -142,15 +142,19 @@ impl BenchArgs {
             match self.command {
                 BenchCommand::Vault(args) => {
                     let report = args.load().run().await?;
-                    print(args.json, &report, || report.to_json())
+                    print(args.json, &report, || report.to_json())?;
+                    require(report.round_trips > 0, "no request was answered")
                 }
                 BenchCommand::Idle(args) => {
                     let report = args.idle().run().await?;
-                    print(args.json, &report, || report.to_json())
+                    print(args.json, &report, || report.to_json())?;
+                    require(report.open == report.asked && report.lost == 0, "some connections were refused or lost")
                 }
                 BenchCommand::Mailbox(args) => {
                     let report = args.load().run().await?;
-                    print(args.json, &report, || report.to_json())
+                    print(args.json, &report, || report.to_json())?;
+                    require(report.stored > 0, "no blob was stored")?;
+                    require(report.delivered > 0 || !args.deliver, "no blob was delivered")
                 }
             }
         })
@@ -213,6 +217,10 @@ fn within(least: u64, most: usize) -> clap::builder::RangedU64ValueParser {
 /// Converts a size argument; the largest that any range allows is far below the largest `usize`.
 fn size(value: u64) -> usize {
     usize::try_from(value).unwrap_or(usize::MAX)
+}
+
+fn require(is_met: bool, otherwise: &'static str) -> Result<(), BenchError> {
+    is_met.then_some(()).ok_or(BenchError::Unmeasured(otherwise))
 }
 
 fn print(

@@ -33,6 +33,9 @@ pub enum BenchError {
         /// The operating system's error.
         cause: io::Error,
     },
+    /// The run has ended, but its report does not measure what was asked.
+    #[error("the run has failed, because {0}: see the report")]
+    Unmeasured(&'static str),
     /// A task of the benchmark panicked.
     #[error("a worker of the benchmark failed; please report this")]
     Worker(#[from] tokio::task::JoinError),

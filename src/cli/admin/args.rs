@@ -169,17 +169,28 @@ pub(super) enum Call {
         reveal_ids: bool,
     },
     /// Delete the blobs that wait in a mailbox, or those of a sender, in all regions.
+    ///
+    /// Exits with code 1 if a node or region has not confirmed it, or if no blob was found. A mailbox whose id is bound
+    /// to a key may be empty.
     Purge {
         #[command(flatten)]
         which: PurgeArgs,
         /// Only print how much --sender would delete
         #[arg(long, conflicts_with_all = ["routing_id", "hash"])]
         dry_run: bool,
+        /// Succeed even if nothing is found, as when you repeat the command
+        #[arg(long)]
+        ignore_not_found: bool,
     },
     /// Remove everything that all regions hold for a user, except its key bindings.
+    ///
+    /// Exits with code 1 if a node or region has not confirmed it, or if the id has neither a key nor any blob.
     Erase {
         /// A public key, client id or routing token, or the id of a vault or libp2p peer
         id: String,
+        /// Succeed even if nothing is found, as when you repeat the command
+        #[arg(long)]
+        ignore_not_found: bool,
     },
     /// Print the hash by which the audit trail shows a user. This needs no node.
     Hash {
@@ -198,6 +209,8 @@ pub(super) enum Call {
         to: Option<String>,
     },
     /// Remove deleted and expired contents from the files of all nodes now.
+    ///
+    /// Exits with code 1 if a node uses PostgreSQL, whose files only VACUUM FULL cleans.
     Compact,
     /// Take the node out of service, then shut it down.
     Drain {
@@ -207,7 +220,8 @@ pub(super) enum Call {
         /// Wait until the node has left service, or with --stay until nothing is left on it
         #[arg(long)]
         watch: bool,
-        /// First move all blobs and records to other nodes, or to federated clusters
+        /// First move all blobs and records to other nodes, or to federated clusters. Waits as --watch does, and exits
+        /// with code 0 only if nothing is left on the node
         #[arg(long)]
         evacuate: bool,
         /// Stay running but out of service afterwards, so that systemd or Kubernetes does not restart the node
@@ -246,6 +260,8 @@ pub(super) enum Call {
         changed: bool,
     },
     /// Apply changed rates, quotas and log levels from the settings files of all nodes.
+    ///
+    /// Exits with code 1 if a changed setting is not in effect, for example because it needs a restart.
     Reload,
     /// Back up the node while it keeps running.
     Backup {

@@ -13,6 +13,7 @@ use waystation_admin::names::label;
 use waystation_admin::proto::{
     AddPeerRequest, ListConflictsRequest, ListPeersRequest, Peer, PeerState, RemovePeerRequest, WatchPeersRequest,
 };
+use waystation_shell::process::is_output_closed;
 
 const HEADINGS: [&str; 10] =
     ["peer", "state", "since", "relay", "cluster", "region", "version", "round trip", "stored", "last error"];
@@ -40,6 +41,9 @@ impl AdminCli {
             let mut cells = cells(&event.peer.clone().unwrap_or_default());
             cells.retain(|cell| !cell.is_empty());
             self.print(&event, || format!("{change:<8} {}", cells.join("  ")))?;
+            if is_output_closed() {
+                return Ok(());
+            }
         }
         bail!("the node has stopped")
     }

@@ -6,13 +6,16 @@ use anyhow::bail;
 use super::print::{ago, bytes, duration, flag};
 use super::{AdminCli, undone};
 use waystation_admin::proto::{
-    BlockInfo, BlockRequest, ListBlocksRequest, ListSendersRequest, NodeFailure, PurgeSenderRequest,
-    ReleaseNameRequest, UnblockRequest,
+    BlockInfo, BlockRequest, ListBlocksRequest, ListSendersRequest, PurgeSenderRequest, ReleaseNameRequest,
+    UnblockRequest,
 };
 use waystation_domain::clock::Millis;
 use waystation_platform::time;
 
-const UNCONFIRMED: &str = "these nodes have not confirmed the change, and get it as soon as they can";
+const UNCONFIRMED: &str = "these nodes and regions have not confirmed the change, and get it as soon as they can";
+
+const NO_SENDER: &str = "no waiting blob matches this sender: `waystation admin senders` lists those who have some, and \
+                         a sender with a token goes by its subject instead of its key";
 
 impl AdminCli {
     pub(super) async fn senders(&mut self, reveal_ids: bool, limit: u32) -> anyhow::Result<()> {
@@ -40,13 +43,13 @@ impl AdminCli {
         let answer = self.client.block(BlockRequest { target, duration_secs }).await?.into_inner();
         let block = answer.block.clone().unwrap_or_default();
         self.print(&answer, || format!("blocked {} {} {}", block.kind, block.name, remaining_time(&block)))?;
-        check_block(answer.failures)
+        undone::check_nodes(&answer.failures, UNCONFIRMED)
     }
 
     pub(super) async fn unblock(&mut self, target: String) -> anyhow::Result<()> {
         let answer = self.client.unblock(UnblockRequest { target }).await?.into_inner();
         self.print(&answer, || "unblocked".to_owned())?;
-        check_block(answer.failures)
+        undone::check_nodes(&answer.failures, UNCONFIRMED)
     }
 
     pub(super) async fn blocks(&mut self, reveal_ids: bool) -> anyhow::Result<()> {
@@ -72,7 +75,12 @@ impl AdminCli {
         undone::check_nodes(&answer.failures, "the old key may still own the name at these nodes and regions")
     }
 
-    pub(super) async fn purge_sender(&mut self, sender: String, dry_run: bool) -> anyhow::Result<()> {
+    pub(super) async fn purge_sender(
+        &mut self,
+        sender: String,
+        dry_run: bool,
+        ignore_not_found: bool,
+    ) -> anyhow::Result<()> {
         let mut reports = self.client.purge_sender(PurgeSenderRequest { sender, dry_run }).await?.into_inner();
         let (bar, verb) = (self.bar("{spinner} {msg}"), if dry_run { "would delete" } else { "deleted" });
         while let Some(report) = reports.message().await? {
@@ -80,28 +88,14 @@ impl AdminCli {
             if report.done {
                 bar.finish_and_clear();
                 self.print(&report, || text)?;
-                if report.blobs == 0 {
-                    eprintln!(
-                        "no waiting blob matches this sender; `waystation admin senders` lists those who have some"
-                    );
-                }
-                return undone::check_nodes(&report.failures, "repeat the command when these nodes answer");
+                undone::check_nodes(&report.failures, "repeat the command when these nodes answer")?;
+                return undone::check_found(report.blobs > 0 || dry_run || ignore_not_found, NO_SENDER);
             }
             self.print_progress(&report)?;
             bar.set_message(text);
         }
         bail!("the node ended before it was done")
     }
-}
-
-/// Fails if a node lacks the change of a block. Regions, which are named by URL, only get a warning, because scripts
-/// rely on these commands succeeding while another region is down.
-fn check_block(failures: Vec<NodeFailure>) -> anyhow::Result<()> {
-    let (regions, nodes): (Vec<_>, Vec<_>) = failures.into_iter().partition(|failure| failure.node_id.contains("://"));
-    if let Err(warning) = undone::check_nodes(&regions, "these regions have not confirmed the change yet") {
-        eprintln!("{warning}");
-    }
-    undone::check_nodes(&nodes, UNCONFIRMED)
 }
 
 /// Describes how much longer a block lasts.

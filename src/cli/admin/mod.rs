@@ -20,7 +20,6 @@ mod undone;
 mod unknown;
 mod verification;
 
-use anyhow::Context;
 use serde::Serialize;
 
 pub use args::{AdminArgs, Target};
@@ -32,16 +31,15 @@ pub use verification::VerifyDisplay;
 
 use self::args::{AllocationsChange, BackupsCommand, Call, PurgeArgs};
 use self::unknown::Counts;
-use waystation_admin::proto::purge_mailbox_request::Mailbox;
 use waystation_admin::proto::{
     DeleteBackupRequest, DisconnectSessionRequest, DrainRequest, GetLogFilterRequest, OffloadNowRequest,
-    PurgeMailboxRequest, ReloadConfigRequest, SetLogFilterRequest, UndrainRequest,
+    ReloadConfigRequest, SetLogFilterRequest, UndrainRequest,
 };
 
 /// Runs the command and prints its result.
 ///
 /// # Errors
-/// When the node cannot be reached or refuses the call, and when a backup is damaged.
+/// When the node cannot be reached or refuses the call, and when work is left undone.
 pub async fn run(arguments: AdminArgs) -> anyhow::Result<()> {
     let AdminArgs { target, json, reason, call } = arguments;
     if let Call::Hash { id } = &call {
@@ -80,12 +78,13 @@ impl AdminCli {
             Call::Unblock(client) => self.unblock(client.target()).await,
             Call::Release { name, kind, to } => self.release(name, kind, to).await,
             Call::Blocks { reveal_ids } => self.blocks(reveal_ids).await,
-            Call::Purge { which: PurgeArgs { sender: Some(sender), .. }, dry_run } => {
-                self.purge_sender(sender, dry_run).await
+            Call::Purge { which: PurgeArgs { sender: Some(sender), .. }, dry_run, ignore_not_found } => {
+                self.purge_sender(sender, dry_run, ignore_not_found).await
             }
-            Call::Purge { which, .. } => self.purge(which).await,
+            Call::Purge { which, ignore_not_found, .. } => self.purge(which, ignore_not_found).await,
+            // Whoever evacuates a node deletes its data next, so the exit code must say that all of it has moved.
             Call::Drain { timeout, watch, evacuate, stay } => {
-                self.drain(DrainRequest { timeout_secs: timeout, evacuate, stay }, watch).await
+                self.drain(DrainRequest { timeout_secs: timeout, evacuate, stay }, watch || evacuate).await
             }
             Call::Offload { dry_run, down_to } => self.offload(OffloadNowRequest { dry_run, down_to }).await,
             Call::Undrain => {
@@ -103,7 +102,7 @@ impl AdminCli {
                 self.print(filter.get_ref(), || filter.get_ref().filter.clone())
             }
             Call::Config { changed } => self.config(changed).await,
-            Call::Erase { id } => self.erase(id).await,
+            Call::Erase { id, ignore_not_found } => self.erase(id, ignore_not_found).await,
             Call::Hash { id } => erasure::print_hash(&id, self.json),
             Call::Compact => self.compact().await,
             Call::Reload => self.reload().await,
@@ -120,22 +119,13 @@ impl AdminCli {
         }
     }
 
-    async fn purge(&mut self, which: PurgeArgs) -> anyhow::Result<()> {
-        let named = which.routing_id.map(Mailbox::RoutingId).or(which.hash.map(Mailbox::Hash));
-        let mailbox = Some(named.context("name a mailbox")?);
-        let purged = self.client.purge_mailbox(PurgeMailboxRequest { mailbox }).await?;
-        if purged.get_ref().deleted == 0 {
-            eprintln!("no waiting blob matches this mailbox");
-        }
-        self.print(purged.get_ref(), || format!("deleted {} blobs", purged.get_ref().deleted))
-    }
-
     async fn reload(&mut self) -> anyhow::Result<()> {
         let answer = self.client.reload_config(ReloadConfigRequest {}).await?.into_inner();
         self.list(&["node", "applied", "needs a restart"], &answer.nodes, |node| {
             vec![node.node_id.clone(), node.applied.join(" "), node.need_restart.join(" ")]
         })?;
-        undone::check_nodes(&answer.failures, "these nodes keep their settings")
+        undone::check_nodes(&answer.failures, "these nodes keep their settings")?;
+        undone::check(&answer)
     }
 
     /// Prints one result: as JSON, or as `text`.

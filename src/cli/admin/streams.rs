@@ -17,6 +17,7 @@ use waystation_admin::proto::{
 };
 use waystation_domain::clock::Millis;
 use waystation_platform::time;
+use waystation_shell::process::is_output_closed;
 
 /// Interval at which a progress bar is redrawn while the node sends nothing.
 const TICK: Duration = Duration::from_millis(200);
@@ -28,6 +29,9 @@ impl AdminCli {
             let change = label(event.change().as_str_name(), "MEMBER_CHANGE_");
             let cells = lists::member(&event.member.clone().unwrap_or_default());
             self.print(&event, || format!("{change:<8} {}", cells.join("  ")))?;
+            if is_output_closed() {
+                return Ok(());
+            }
         }
         bail!("the node has stopped")
     }

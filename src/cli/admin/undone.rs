@@ -1,8 +1,12 @@
 //! The rule for exit codes: a command that has left work undone says what is left, and exits with 1, whatever the format
 //! of its output. The last report of each command that may end early passes through [`check`].
 
+use std::collections::BTreeSet;
+
 use super::print::{bytes, printable};
-use waystation_admin::proto::{DrainStatusResponse, ListMailboxesResponse, NodeFailure, OffloadProgress};
+use waystation_admin::proto::{
+    CompactResponse, DrainStatusResponse, ListMailboxesResponse, NodeFailure, OffloadProgress, ReloadConfigResponse,
+};
 
 /// The last report of a command.
 pub(super) trait Report {
@@ -19,6 +23,15 @@ pub(super) fn check(report: &impl Report) -> anyhow::Result<()> {
 pub(super) fn check_nodes(failures: &[NodeFailure], meaning: &str) -> anyhow::Result<()> {
     let nodes: Vec<_> = failures.iter().map(|failure| format!("{} ({})", failure.node_id, failure.error)).collect();
     anyhow::ensure!(nodes.is_empty(), "{meaning}: {}", printable(&nodes.join(", ")));
+    Ok(())
+}
+
+/// Fails unless a deletion has found something, as `rm` does, because a mistyped id must not pass for a deleted user.
+pub(super) fn check_found(is_found: bool, otherwise: &str) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        is_found,
+        "{otherwise}. If you expect that, as when you repeat the command, add --ignore-not-found"
+    );
     Ok(())
 }
 
@@ -54,6 +67,23 @@ impl Report for ListMailboxesResponse {
             return Some(format!("the node cannot count its mailboxes: {}", printable(&self.error)));
         }
         (self.counted_ms == 0).then(|| "the node is still counting its mailboxes".to_owned())
+    }
+}
+
+impl Report for ReloadConfigResponse {
+    fn undone(&self) -> Option<String> {
+        let settings = BTreeSet::from_iter(self.nodes.iter().flat_map(|node| &node.need_restart).map(String::as_str));
+        let settings = printable(&Vec::from_iter(settings).join(", "));
+        (!settings.is_empty()).then(|| format!("these changes take effect only after a restart: {settings}"))
+    }
+}
+
+impl Report for CompactResponse {
+    fn undone(&self) -> Option<String> {
+        self.nodes.iter().any(|node| node.backend == "postgres").then(|| {
+            "the files of PostgreSQL may still have deleted contents: run VACUUM FULL in the relay's database"
+                .to_owned()
+        })
     }
 }
 

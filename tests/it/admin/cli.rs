@@ -4,9 +4,12 @@ use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 use crate::support::admin::{printed, run};
+use crate::support::mailbox::proven_id;
 use crate::support::metrics::metric_is;
 use crate::support::process::waystation;
-use crate::support::{Process, TestMailbox, TestNode, TestVault, as_settings, free_address, id, in_time};
+use crate::support::{
+    LONG_TIMEOUT, Process, TestMailbox, TestNode, TestVault, as_settings, free_address, id, in_time, within,
+};
 
 fn lines(text: &str) -> Vec<Value> {
     text.lines().map(|line| serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}"))).collect()
@@ -66,6 +69,36 @@ async fn failures_and_wrong_usage_have_different_exit_codes() {
 }
 
 #[tokio::test]
+async fn a_deletion_that_finds_nothing_fails_unless_that_is_expected() {
+    let node = TestNode::start(&[]).await;
+    let code = async |arguments: &[&str]| run(node.node().admin, arguments).await.status.code();
+    let (known, typo) = (proven_id(1), id('b'));
+    TestMailbox::proven(node.public, 1).await.close().await;
+    for command in [&["erase"][..], &["purge", "--routing-id"], &["purge", "--hash"], &["purge", "--sender"]] {
+        for _ in 0..2 {
+            assert_eq!(code(&[command, &[&typo]].concat()).await, Some(1), "{command:?}");
+        }
+        assert_eq!(code(&[command, &[&typo, "--ignore-not-found"]].concat()).await, Some(0), "{command:?}");
+    }
+    for command in [&["erase"][..], &["purge", "--routing-id"], &["purge", "--dry-run", "--sender"]] {
+        assert_eq!(code(&[command, &[&known]].concat()).await, Some(0), "{command:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_reader_that_has_gone_ends_a_watch_and_hides_no_failure() {
+    let node = TestNode::start(&[]).await;
+    TestMailbox::plain(node.public, &id('a')).await.store("m", &id('b'), b"blob").await;
+    for (arguments, code) in [(["members", "--watch"], 0), (["erase", "typo"], 1), (["drain", "--evacuate"], 1)] {
+        let mut command = waystation(&["admin", "--json", "--addr", &node.node().admin.to_string()]);
+        let (_, closed) = std::io::pipe().unwrap();
+        let mut child = command.args(arguments).stdout(closed).stderr(std::process::Stdio::null()).spawn().unwrap();
+        let status = within(LONG_TIMEOUT, "the command ends", child.wait()).await.unwrap();
+        assert_eq!(status.code(), Some(code), "{arguments:?}");
+    }
+}
+
+#[tokio::test]
 async fn the_error_of_the_node_is_printed_unchanged() {
     let node = TestNode::start(&[]).await;
     for (arguments, sentence) in [
@@ -118,7 +151,7 @@ async fn a_changed_log_filter_applies_at_once_and_is_logged_with_its_caller() {
     let mut process = Process::start_with_log(&as_settings(&settings)).await;
     assert_eq!(printed(address, &["log"]).await, "error\n");
     assert_eq!(printed(address, &["log", "info"]).await, "info\n");
-    let purge = printed(address, &["purge", "--routing-id", "loud"]).await;
+    let purge = printed(address, &["purge", "--routing-id", "loud", "--ignore-not-found"]).await;
     assert_eq!(purge, "deleted 0 blobs\n");
     let mut logged = Vec::new();
     while !logged.iter().any(|line: &String| line.contains("PurgeMailbox")) {

@@ -46,7 +46,7 @@ async fn an_evacuation_without_a_target_reports_the_remaining_blobs_and_ends() {
     let node = TestNode::start(&[("RELAY_DRAIN_TIMEOUT_SECS", "10")]).await;
     fill(&node, 0, 2).await;
     let address = node.node().admin;
-    let watched = tokio::spawn(async move { run(address, &["drain", "--evacuate", "--watch"]).await });
+    let watched = tokio::spawn(async move { run(address, &["drain", "--evacuate"]).await });
     let output = watched.await.unwrap();
     left(&node).await;
     assert_eq!(output.status.code(), Some(1), "{output:?}");
@@ -59,7 +59,7 @@ async fn an_evacuation_without_a_target_reports_the_remaining_blobs_and_ends() {
 async fn an_evacuated_node_that_stays_up_answers_probes_until_it_is_stopped() {
     let mut nodes = TestNode::cluster(2, &[]).await;
     fill(&nodes[0], 0, 6).await;
-    let output = printed(nodes[0].node().admin, &["drain", "--evacuate", "--stay", "--watch"]).await;
+    let output = printed(nodes[0].node().admin, &["drain", "--evacuate", "--stay"]).await;
     assert_eq!(output, "the node is out of service and stays up\n");
     assert_eq!((blobs(&nodes[0]), blobs(&nodes[1])), (0, 6));
     let public = nodes[0].public;

@@ -123,7 +123,7 @@ async fn records_have_a_hash_that_can_be_computed_later_and_no_filter_silences_t
     let session: Value = serde_json::from_str(&printed(address, &["sessions", "--json"]).await).unwrap();
     let (session, upper) = (session["id"].as_str().unwrap(), user.to_uppercase());
     for command in [["disconnect", session], ["erase", &user], ["erase", &upper], ["block", &user]] {
-        printed(address, &[&command[..], &["--reason", "§ 17\n\"DSGVO\""]].concat()).await;
+        run(address, &[&command[..], &["--reason", "§ 17\n\"DSGVO\""]].concat()).await;
         let [_, what, outcome, reason, _] = record(&mut process).await;
         assert_eq!([what.rsplit(' ').next().unwrap(), &outcome, &reason], [hash, "Ok", "§ 17 \"DSGVO\""]);
     }
@@ -167,7 +167,7 @@ async fn a_node_whose_log_is_not_read_refuses_calls_instead_of_losing_their_reco
     for _ in 0..accepted {
         assert_eq!(record(&mut process).await[1].len(), 512);
     }
-    printed(address, &["erase", "alice"]).await;
+    printed(address, &["erase", "alice", "--ignore-not-found"]).await;
 }
 
 #[tokio::test]

@@ -4,8 +4,9 @@ use std::net::SocketAddr;
 
 use serde_json::Value;
 use tokio::task::block_in_place;
+use waystation::admin::proto::DrainRequest;
 
-use crate::support::admin::{printed, run};
+use crate::support::admin::{self, LONG_DRAIN, printed, run};
 use crate::support::metrics::metric_is;
 use crate::support::postgres::Server;
 use crate::support::{TestMailbox, TestNode, get, id, on_disk, until_async};
@@ -69,6 +70,8 @@ async fn counts_are_unknown_while_the_database_is_down() {
     let admin = node.node().admin;
     store_one(&node).await;
     exports(node.public, &OF_TABLES, OF_TABLES.len()).await;
+    let compacted = run(admin, &["compact"]).await;
+    assert!(!compacted.status.success() && String::from_utf8_lossy(&compacted.stderr).contains("VACUUM FULL"));
 
     block_in_place(|| server.stop());
     counts_are_unknown(&node).await;
@@ -78,7 +81,8 @@ async fn counts_are_unknown_while_the_database_is_down() {
         output.status.code() == Some(1) && String::from_utf8_lossy(&output.stderr).contains("cannot count")
     })
     .await;
-    let drain = printed(admin, &["drain", "--evacuate", "--stay"]).await;
+    admin::admin(&node).await.drain(DrainRequest { evacuate: true, stay: true, ..LONG_DRAIN }).await.unwrap();
+    let drain = printed(admin, &["drain-status"]).await;
     assert!(drain.contains("an unknown number of blobs"), "{drain}");
     assert_eq!(json(&node, &["drain-status"]).await.get("blobs_left"), Some(&Value::Null));
 

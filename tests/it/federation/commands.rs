@@ -29,12 +29,6 @@ pub async fn fails(admin: std::net::SocketAddr, arguments: &[&str], why: &str) {
     assert!(output.status.code() == Some(1) && String::from_utf8_lossy(&output.stderr).contains(why), "{output:?}");
 }
 
-/// Runs a command that must succeed, and warn with `why`.
-pub async fn warns(admin: std::net::SocketAddr, arguments: &[&str], why: &str) {
-    let output = run(admin, arguments).await;
-    assert!(output.status.success() && String::from_utf8_lossy(&output.stderr).contains(why), "{output:?}");
-}
-
 fn is_blocked(node: &TestNode, seed: u8) -> bool {
     node.node().cluster.blocklist().has_key(&key(seed).public_key().0)
 }
@@ -71,8 +65,8 @@ async fn blocks_and_their_lifting_reach_all_regions_even_after_a_break() {
         assert_eq!([block.author, block.reason], ["local caller", "spam"]);
     }
     regions.split().await;
-    warns(regions[1][1].node().admin, &["unblock", &proven_id(OLD)], "no answer").await;
-    warns(regions[0][0].node().admin, &["block", &proven_id(NEW)], "no answer").await;
+    fails(regions[1][1].node().admin, &["unblock", &proven_id(OLD)], "no answer").await;
+    fails(regions[0][0].node().admin, &["block", &proven_id(NEW)], "no answer").await;
     regions.heal().await;
     until("all agree", || regions.nodes().all(|node| is_blocked(node, NEW) && !is_blocked(node, OLD))).await;
     fails(regions[0][0].node().admin, &["unblock", &proven_id(OLD)], "no such block").await;
@@ -81,7 +75,7 @@ async fn blocks_and_their_lifting_reach_all_regions_even_after_a_break() {
 #[tokio::test]
 async fn a_new_region_gets_the_blocks() {
     let regions = Regions::apart(&[NO_CATCH_UP]).await;
-    warns(regions[0][0].node().admin, &["block", &proven_id(OLD)], "no answer").await;
+    fails(regions[0][0].node().admin, &["block", &proven_id(OLD)], "no answer").await;
     regions.heal().await;
     until("the block arrives", || is_blocked(&regions[1][0], OLD)).await;
 }
@@ -89,7 +83,7 @@ async fn a_new_region_gets_the_blocks() {
 #[tokio::test]
 async fn a_region_that_closes_hands_over_blocks_that_were_not_copied() {
     let (eu, us) = two_clusters(&[], [&[], &[NO_PEERS]]).await;
-    warns(eu.node().admin, &["block", &proven_id(OLD)], "does not list").await;
+    fails(eu.node().admin, &["block", &proven_id(OLD)], "does not list").await;
     assert!(!is_blocked(&us, OLD));
     command(&eu, &["drain", "--evacuate", "--stay", "--watch"]).await;
     assert!(is_blocked(&us, OLD));
@@ -109,6 +103,7 @@ async fn a_sender_is_purged_from_every_store_of_every_region() {
     assert!(command(eu, &["purge", "--sender", "127.0.0.1"]).await.contains("deleted 1 blobs"));
     regions.split().await;
     fails(eu.node().admin, &["purge", "--sender", &sender], "no answer").await;
+    fails(eu.node().admin, &["purge", "--routing-id", &id('b'), "--ignore-not-found"], "no answer").await;
 }
 
 #[apply(on_both_backends)]

@@ -84,7 +84,7 @@ async fn a_restarted_region_waits_for_the_erasures_of_an_older_one() {
     let eu = TestNode::named("eu", "newer", "", &settings).await;
     TestMailbox::proven(eu.public, NEW).await.store("m", &proven_id(OLD), b"x").await;
     // A new region erases no key until it has caught up with the others.
-    let erases = async || run(admin, &["erase", &proven_id(3)]).await.status.success();
+    let erases = async || run(admin, &["erase", &proven_id(3), "--ignore-not-found"]).await.status.success();
     until_async("the older region has caught up", erases).await;
     eu.stop().await;
     fails(admin, &["erase", &proven_id(OLD)], &to_eu).await;

@@ -50,7 +50,7 @@ async fn a_client_that_keeps_changing_its_key_is_found_and_purged_by_its_address
     assert!(printed(admin, &["purge", "--sender", hash]).await.starts_with("deleted 10 "));
     assert_eq!(Application::open(nodes[1].public, handshake(&id('a'))).await.backlog().await.0, [[0; 3000]]);
     let again = admin::run(admin, &["purge", "--sender", hash]).await;
-    assert!(again.status.success() && again.stderr.starts_with(b"no waiting blob matches"), "{again:?}");
+    assert!(again.status.code() == Some(1) && again.stderr.starts_with(b"no waiting blob matches"), "{again:?}");
 }
 
 #[apply(on_both_backends)]
@@ -115,10 +115,17 @@ async fn all_nodes_reload_rates_and_quotas_for_open_connections_too() {
     let (admin, mut client) = (nodes[0].node().admin, user(&nodes[1], 1).await);
     fill(&nodes[1], 2, 600_000).await;
     std::fs::write(&file, "max_storage_bytes = '5MiB'\nrate_limit = 1\nblob_ttl_secs = 9").unwrap();
-    let table = printed(admin, &["reload"]).await;
+    let reloaded = admin::run(admin, &["reload"]).await;
+    assert!(
+        !reloaded.status.success() && reloaded.stderr.ends_with(b"a restart: RELAY_BLOB_TTL_SECS\n"),
+        "{reloaded:?}"
+    );
+    let table = String::from_utf8(reloaded.stdout).unwrap();
     assert_eq!(table.matches("RELAY_MAX_STORAGE_BYTES RELAY_RATE_LIMIT  RELAY_BLOB_TTL_SECS").count(), 2, "{table}");
     client.store("m", &id('a'), &vec![0; 600_000]).await;
     client.is_refused(&update(&id('a')), b"x", "rate_limited").await;
+    std::fs::write(&file, "max_storage_bytes = '5MiB'").unwrap();
+    printed(admin, &["reload"]).await;
     std::fs::write(&file, "max_storage_bytes = 'plenty'").unwrap();
     assert!(!admin::run(admin, &["reload"]).await.status.success());
     assert!(printed(admin, &["config"]).await.contains("5242880"));

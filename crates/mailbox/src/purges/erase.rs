@@ -15,6 +15,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, try_join_all};
 use hex::FromHex;
 
+use super::send::Confirmations;
 use super::{PurgeError, Purges, Subject, covers};
 use waystation_cluster::belongings;
 use waystation_cluster::proto::MailPurge;
@@ -28,18 +29,38 @@ use waystation_store::StoreError;
 /// The number of purges that run concurrently.
 const PARALLEL: usize = 16;
 
-/// The result of an erasure.
+/// The result of an erasure, or of an operator's purge.
 #[derive(Debug, Default)]
 pub struct Erased {
     /// The number of the user's names that are bound to a key.
     pub names: u64,
     /// The number of deleted blobs and messages between devices.
     pub blobs: u64,
-    /// The live nodes and the federated clusters that have not confirmed the erasure.
+    /// The live nodes and the federated clusters that have not confirmed it.
     pub unconfirmed: BTreeSet<String>,
 }
 
+impl Erased {
+    fn add(&mut self, confirmed: &Confirmations, expected: &[Remote]) {
+        self.blobs += confirmed.deleted;
+        let missing = expected.iter().filter(|remote| !confirmed.remotes.contains(remote));
+        self.unconfirmed.extend(missing.filter_map(|remote| match remote {
+            Remote::Node(run) => Some(run.node.to_string()),
+            Remote::Cluster(name) => Some(name.to_string()),
+            Remote::Caller(_) => None,
+        }));
+    }
+}
+
 impl Purges {
+    /// Purges one mailbox, and reports like an erasure who has not confirmed that.
+    pub async fn purge_for_operator(self: &Arc<Self>, mailbox: MailboxKey) -> Result<Erased, PurgeError> {
+        let expected: Vec<_> = self.clusters().chain(self.other_stores()).collect();
+        let mut purged = Erased::default();
+        purged.add(&self.purge_everywhere(Subject::Mailbox(mailbox).purge()).await?, &expected);
+        Ok(purged)
+    }
+
     /// Erases the data under a name. If the name is a public key, pass it as `key` too, which also erases the data
     /// under all other names that are bound to that key.
     pub async fn erase(self: &Arc<Self>, name: &str, key: Option<[u8; 32]>) -> Result<Erased, PurgeError> {
@@ -66,13 +87,7 @@ impl Purges {
             let erase =
                 |subject: &Subject<'_>| self.purge_everywhere(MailPurge { epoch, erases: true, ..subject.purge() });
             for confirmed in try_join_all(some.iter().map(erase).collect::<Vec<_>>()).await? {
-                erased.blobs += confirmed.deleted;
-                let missing = expected.iter().filter(|remote| !confirmed.remotes.contains(remote));
-                erased.unconfirmed.extend(missing.filter_map(|remote| match remote {
-                    Remote::Node(run) => Some(run.node.to_string()),
-                    Remote::Cluster(name) => Some(name.to_string()),
-                    Remote::Caller(_) => None,
-                }));
+                erased.add(&confirmed, &expected);
             }
         }
         Ok(erased)

@@ -79,7 +79,9 @@ async fn the_file_of_a_user_who_was_erased_meanwhile_does_not_move_into_a_databa
 #[tokio::test(flavor = "multi_thread")]
 async fn a_region_confirms_an_erasure_only_once_all_its_nodes_have_it() {
     let regions = Regions::start(&[1, 2], &[]).await;
-    let is_confirmed = async || run(regions[0][0].node().admin, &["erase", &proven_id(OWNER)]).await.status.success();
+    let is_confirmed = async || {
+        run(regions[0][0].node().admin, &["erase", &proven_id(OWNER), "--ignore-not-found"]).await.status.success()
+    };
     until_async("both regions confirm", is_confirmed).await;
     split(&regions[1]).await;
     until("each node misses the other", || regions[1].iter().all(|it| !it.node().mailbox.absent_nodes().is_empty()))
