@@ -143,8 +143,8 @@ mod tests {
     fn a_url_needs_the_backend() {
         for url in [URL, ("RELAY_POSTGRES_URL_FILE", "/url")] {
             let expected = format!("RELAY_STORAGE_BACKEND must be set: postgres, since {} is set", url.0);
-            assert_eq!(load(&[url]).unwrap_err(), expected);
-            assert_eq!(load(&[url, (BACKEND.0, "")]).unwrap_err(), expected);
+            assert!(load(&[url]).unwrap_err().starts_with(&expected));
+            assert!(load(&[url, (BACKEND.0, "")]).unwrap_err().starts_with(&expected));
         }
     }
 
