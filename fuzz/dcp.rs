@@ -1,9 +1,7 @@
 //! Messages of vaults, agents and phones in the Delegated Custody Protocol.
 
-use std::net::{IpAddr, Ipv4Addr};
-
 use bolero::check;
-use waystation::domain::limits::{MAX_ID_BYTES, REQUEST_TTL};
+use waystation::domain::limits::{MAX_ID_BYTES, REQUEST_TTL, REQUEST_TTL_MARGIN};
 use waystation::wire::dcp::approval::{Approval, MAX_REASON_BYTES, denied_reason};
 use waystation::wire::dcp::canonical::canonical;
 use waystation::wire::dcp::claim::Claim;
@@ -42,7 +40,7 @@ fn envelope() {
             Ok(envelope) => {
                 assert!((1..=MAX_ID_BYTES).contains(&envelope.vault_id.len()));
                 assert!((1..=MAX_ID_BYTES).contains(&envelope.request_id.len()));
-                assert!(envelope.expires > NOW && envelope.expires <= NOW.plus(REQUEST_TTL));
+                assert!(envelope.expires > NOW && envelope.expires <= NOW.plus(REQUEST_TTL + REQUEST_TTL_MARGIN));
                 assert_eq!(request_id.as_deref(), Some(&*envelope.request_id));
             }
             Err(error) => assert!(error.code().starts_with("RELAY_") && error.to_string().len() < 512),
@@ -52,15 +50,12 @@ fn envelope() {
 
 #[test]
 fn record_id() {
-    const HERE: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
-    const THERE: IpAddr = IpAddr::V4(Ipv4Addr::new(198, 51, 100, 7));
     check!().with_iterations(ITERATIONS).for_each(|input: &[u8]| {
         let Ok(json) = std::str::from_utf8(input) else { return };
-        let id = RecordId::of(json, HERE);
-        assert_ne!(id, RecordId::of(json, THERE));
+        let id = RecordId::of(json);
         if let Ok(value) = serde_json::from_str::<&serde_json::value::RawValue>(json) {
-            assert_eq!(id, RecordId::of(value.get(), HERE));
-            assert_eq!(id, RecordId::of(&format!("\n {json}\t\r"), HERE));
+            assert_eq!(id, RecordId::of(value.get()));
+            assert_eq!(id, RecordId::of(&format!("\n {json}\t\r")));
         }
     });
 }

@@ -102,10 +102,13 @@ impl SocketTimeouts {
 
     /// The socket has accepted bytes; `all` tells whether none is left to write.
     pub(super) fn written(&mut self, now: Instant, bytes: usize, all: bool) {
+        // Short writes that did not have to wait prove nothing, and frequent ones would keep a dead socket open.
+        if self.blocked.is_some() || self.is_sending || bytes >= LONG_WRITE_BYTES {
+            self.restart_probe(now);
+        }
         self.unchecked = self.unchecked.saturating_add(bytes);
         self.blocked = (!all).then_some(now);
         self.closing = self.closing.map(|_| now);
-        self.restart_probe(now);
     }
 
     /// Asks the kernel by `has_unsent` whether it is still sending, if it may be. Until it has ended, the client can
@@ -272,6 +275,7 @@ mod tests {
         let mut clock = clock();
         clock.timeouts.probe(clock.at(10));
         clock.timeouts.probe(clock.at(12));
+        clock.timeouts.written(clock.at(12), 2, true);
         assert_eq!(clock.due(14), Due::Nothing);
         assert_eq!(clock.due(15), Due::Cut("silent"));
         clock.timeouts.received(clock.at(15), 1, false);

@@ -45,7 +45,12 @@ pub fn is_copy_request(body: &Body) -> bool {
 pub fn is_vault_request(body: &Body) -> bool {
     matches!(
         body,
-        Body::Locate(_) | Body::Deliver(_) | Body::VaultRank(_) | Body::PairingClaim(_) | Body::PairingQuery(_)
+        Body::Locate(_)
+            | Body::Deliver(_)
+            | Body::VaultRank(_)
+            | Body::VaultTombstones(_)
+            | Body::PairingClaim(_)
+            | Body::PairingQuery(_)
     )
 }
 
@@ -86,6 +91,7 @@ pub fn lane_of(body: &frame::Body) -> Option<u64> {
 fn vault_of(body: &Body) -> Option<&str> {
     match body {
         Body::Deliver(deliver) => Some(&deliver.vault_id),
+        Body::VaultTombstones(list) => Some(&list.vault_id),
         Body::Accepted(accepted) => Some(&accepted.vault_id),
         Body::Refused(refused) => Some(&refused.vault_id),
         Body::Answer(answer) => Some(&answer.vault_id),
@@ -105,6 +111,12 @@ pub fn has_short_names(body: &Body) -> bool {
         Body::OwnersQuery(query) => query.principals.iter().all(is_short),
         Body::Deliver(deliver) => deliver.vault_id.len().max(deliver.request_id.len()) <= MAX_NAME_BYTES,
         Body::VaultRank(rank) => rank.vault_id.len().max(rank.key.len()) <= MAX_NAME_BYTES,
+        Body::VaultTombstones(list) => list
+            .tombstones
+            .iter()
+            .map(|one| &one.request_id)
+            .chain([&list.vault_id])
+            .all(|id| id.len() <= MAX_NAME_BYTES),
         Body::CompareRows(range) => range.after.len().max(range.until.len()) <= MAX_KEY_BYTES,
         Body::PairingClaim(claim) => claim.claim.len() <= MAX_CLAIM_BYTES,
         Body::PairingQuery(query) => query.claim_id.len() <= MAX_NAME_BYTES,

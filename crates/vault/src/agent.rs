@@ -21,6 +21,7 @@ use super::refusal::{Refusal, whole_seconds};
 use super::service::VaultService;
 use super::session_mode::{AgentSession, reason};
 use super::span;
+use super::tickets::Tickets;
 use super::vaults::Vaults;
 use super::waiter::{AgentSocket, Closing, PendingRequest, RESTART, Waiter};
 
@@ -61,7 +62,7 @@ impl AgentProtocol {
     }
 
     /// Submits the request whose envelope has this text and these members. `id_of` computes its id.
-    fn request(&mut self, payload: &str, unchecked: Option<Unchecked<'_>>, id_of: fn(&str, IpAddr) -> RecordId) {
+    fn request(&mut self, payload: &str, unchecked: Option<Unchecked<'_>>, id_of: fn(&str) -> RecordId) {
         self.has_new_request = true;
         let now = time::now();
         let Some(unchecked) = unchecked else {
@@ -77,11 +78,12 @@ impl AgentProtocol {
             return self.send_error(refusal.code(), &refusal.to_string(), Some(&envelope.request_id));
         }
         let new = NewRequest {
-            id: id_of(payload, self.submitter.address),
+            id: id_of(payload),
             request: (&*envelope.request_id).into(),
             frame: frame::write("request", payload, now),
             expires: envelope.expires,
             submitter: self.submitter,
+            tickets: Tickets::issue(envelope.is_repeatable),
             waiter: Waiter::Socket(PendingRequest::new(&self.socket)),
             span: span::request(),
         };

@@ -33,6 +33,9 @@ const FORWARD_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often an answer is offered to all nodes while some do not reply, because a vault sends each answer only once.
 const FORWARD_ATTEMPTS: usize = 4;
 
+/// How often an answer is tried again while its request may be on its way from another cluster.
+const EARLY_ANSWER_INTERVAL: Duration = Duration::from_millis(100);
+
 pub struct Answers {
     vaults: Arc<Vaults>,
     /// When the requests expire for which agents may poll here.
@@ -63,6 +66,7 @@ impl Answers {
             .map_or(Polled::Unknown, |requester| self.vaults.poll(&poll.request_id, &requester));
         match found {
             Polled::Unknown => PollResult { state: State::Unknown.into(), ..PollResult::default() },
+            Polled::Lost => PollResult { state: State::Lost.into(), ..PollResult::default() },
             Polled::Pending => PollResult { state: State::Pending.into(), ..PollResult::default() },
             Polled::Answered(frame) => PollResult { state: State::Answered.into(), frame: frame.into() },
         }
@@ -100,6 +104,7 @@ impl Answers {
             let there = match result.state() {
                 State::Answered => frames::text(result.frame).map_or(Polled::Unknown, Polled::Answered),
                 State::Pending => Polled::Pending,
+                State::Lost => Polled::Lost,
                 State::Unknown | State::Unspecified => Polled::Unknown,
             };
             found = there.or(found);
@@ -125,8 +130,32 @@ impl Answers {
         loss.at.is_some_and(|at| now.since(at) < self.vaults.context.settings.reconnect_grace)
     }
 
-    /// Forwards an answer as `verdict` demands. Returns whether this node or another one has accepted the answer.
+    /// Forwards an answer as `verdict` demands. Returns whether this node or another one has accepted the answer. A
+    /// vault that has just come from another cluster may answer before its requests have followed it. The answer then
+    /// waits for them, because the vault will not give it again.
     pub async fn route(
+        self: &Arc<Self>,
+        vault: &VaultId,
+        request: &RequestId,
+        answer: Utf8Bytes,
+        mut verdict: AnswerVerdict,
+    ) -> bool {
+        let vaults = &self.vaults;
+        while !self.route_once(vault, request, answer.clone(), verdict).await {
+            if vaults.with_known(vault.as_str(), |state, context| state.expects_requests(context)) != Some(true) {
+                return false;
+            }
+            tokio::time::sleep(EARLY_ANSWER_INTERVAL).await;
+            verdict = vaults
+                .with_known(vault.as_str(), |state, context| {
+                    state.handle_vault_answer(request, answer.clone(), context)
+                })
+                .unwrap_or(AnswerVerdict::Unknown);
+        }
+        true
+    }
+
+    async fn route_once(
         self: &Arc<Self>,
         vault: &VaultId,
         request: &RequestId,

@@ -8,9 +8,12 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use waystation_cluster::Cluster;
+use waystation_cluster::remote::Remote;
 use waystation_config::{Config, VaultConfig};
 use waystation_domain::address::AddressKey;
 use waystation_domain::clock::Millis;
+use waystation_domain::ids::RequestId;
+use waystation_domain::placement::KeyHash;
 use waystation_observe::metrics::Metrics;
 use waystation_platform::time;
 use waystation_runtime::alarm::Alarm;
@@ -107,6 +110,14 @@ impl ServiceContext {
 
     pub fn is_alone(&self) -> bool {
         self.cluster.view.borrow().members.len() <= 1
+    }
+
+    /// The other node that remembers a request which only this one has, if there is any.
+    pub fn replica_for(&self, request: &RequestId) -> Option<Remote> {
+        let view = self.cluster.nodes();
+        let hash = KeyHash::of(&[b"guard", request.as_str().as_bytes()]);
+        let replica = view.owners(hash).find(|owner| owner.run != self.cluster.me);
+        replica.map(|owner| Remote::Node(owner.run.clone()))
     }
 
     /// How long this node has been draining, if it is.

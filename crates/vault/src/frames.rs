@@ -15,16 +15,18 @@ use waystation_wire::dcp::envelope::RecordId;
 
 use super::record::{Location, Origin, PollToken, Record, Submitter};
 use super::refusal::Refusal;
+use super::tickets::Tickets;
 
 /// The wait by which another cluster tells [`Refusal::Unavailable`] from [`Refusal::Full`].
 const UNAVAILABLE_WAIT: Duration = Duration::from_secs(1);
 
-/// A `Deliver` frame that sends a record to another node. That node sends the answer to the record's origin.
-pub fn deliver(vault: &VaultId, record: &Record) -> Body {
-    Body::Deliver(Box::new(encode(vault, record)))
+/// A `Deliver` frame that sends a record and these tickets to another node. That node sends the answer to the record's
+/// origin.
+pub fn deliver(vault: &VaultId, record: &Record, tickets: &Tickets) -> Body {
+    Body::Deliver(Box::new(encode(vault, record, tickets)))
 }
 
-fn encode(vault: &VaultId, record: &Record) -> Deliver {
+fn encode(vault: &VaultId, record: &Record, tickets: &Tickets) -> Deliver {
     let origin = match &record.origin {
         Origin::Remote(Remote::Node(node)) => Some(node),
         // No origin means that the sender is the origin.
@@ -46,12 +48,13 @@ fn encode(vault: &VaultId, record: &Record) -> Deliver {
         traceparent: trace::traceparent_of(&record.span).unwrap_or_default(),
         order: record.order,
         crossings: u32::from(record.from_federation),
+        tickets: tickets.encode(),
         ..Deliver::default()
     }
 }
 
 /// A `Deliver` frame that has another node keep a copy of a record in case this one dies.
-pub fn replicate(vault: &VaultId, record: &Record, me: &NodeRun) -> Deliver {
+pub fn replicate(vault: &VaultId, record: &Record, tickets: &Tickets, me: &NodeRun) -> Deliver {
     let home = match &record.location {
         Location::Local(_) => Some(me),
         Location::Remote(Remote::Node(node)) => Some(node),
@@ -61,7 +64,7 @@ pub fn replicate(vault: &VaultId, record: &Record, me: &NodeRun) -> Deliver {
         guard: true,
         home_node: home.map(|run| run.node.to_string()).unwrap_or_default(),
         home_generation: home.map_or(0, |run| run.generation.0),
-        ..encode(vault, record)
+        ..encode(vault, record, tickets)
     }
 }
 
@@ -76,6 +79,7 @@ pub struct ReceivedRecord {
     pub answer: Option<Utf8Bytes>,
     pub expires: Millis,
     pub submitter: Submitter,
+    pub tickets: Tickets,
     pub origin: Remote,
     /// Orders the requests of a vault, as [`Record::order`]; zero if the sender does not set it.
     pub order: u64,
@@ -104,6 +108,7 @@ pub fn record_from(wire: Deliver, from: &Remote) -> Option<ReceivedRecord> {
         answer,
         expires: Millis(wire.expires_ms),
         submitter: submitter(wire.address.as_ref(), wire.token.as_ref())?,
+        tickets: Tickets::decode(wire.tickets.as_ref()),
         origin: convert::node_run(&wire.origin_node, wire.origin_generation).map_or_else(|| from.clone(), Remote::Node),
         order: wire.order,
         traceparent: wire.traceparent,
@@ -131,11 +136,23 @@ pub fn submitter(address: Option<&Bits>, token: Option<&Bits>) -> Option<Submitt
 /// An `Accepted` frame from the request's home. `remaining` is what the vault's rate limit still allows, if it was just
 /// checked.
 pub fn accepted(vault: &VaultId, request: &RequestId, id: RecordId, remaining: Option<u32>) -> Body {
+    accepted_with(vault, request, id, remaining, &Tickets::default())
+}
+
+/// The same, which also returns these tickets.
+pub fn accepted_with(
+    vault: &VaultId,
+    request: &RequestId,
+    id: RecordId,
+    remaining: Option<u32>,
+    tickets: &Tickets,
+) -> Body {
     Body::Accepted(proto::Accepted {
         record_id: id_bits(id),
         vault_id: vault.as_str().to_owned(),
         request_id: request.as_str().to_owned(),
         remaining,
+        tickets: tickets.encode(),
     })
 }
 
@@ -149,33 +166,65 @@ pub fn answer(vault: &VaultId, request: &RequestId, id: RecordId, frame: &Utf8By
 }
 
 /// A `Refused` frame from a node that does not have the vault.
-pub fn not_here(vault: &VaultId, request: &RequestId, id: RecordId) -> Body {
-    refused_frame(vault, request, id, Reason::NotHere, Duration::ZERO)
+pub fn not_here(vault: &VaultId, request: &RequestId, id: RecordId, tickets: &Tickets) -> Body {
+    refused_frame(vault, request, id, (Reason::NotHere, Duration::ZERO), tickets)
 }
 
 /// A `Refused` frame to `to`, for a request that its home has refused or given up.
-pub fn refused(to: &Remote, vault: &VaultId, request: &RequestId, id: RecordId, refusal: &Refusal) -> Body {
-    let (reason, wait) = match refusal {
+pub fn refused(
+    to: &Remote,
+    vault: &VaultId,
+    request: &RequestId,
+    id: RecordId,
+    refusal: &Refusal,
+    tickets: &Tickets,
+) -> Body {
+    let reason = match refusal {
         Refusal::VaultLimit(_, wait) => (Reason::RateLimited, *wait),
         Refusal::Full => (Reason::Full, Duration::ZERO),
         Refusal::Expired => (Reason::Expired, Duration::ZERO),
+        Refusal::Lost => (Reason::Lost, Duration::ZERO),
         Refusal::NotConnected(_) => (Reason::NotConnected, Duration::ZERO),
         // Another cluster would take `NotHere` for the vault's absence.
         Refusal::Unavailable if matches!(to, Remote::Caller(_)) => (Reason::Full, UNAVAILABLE_WAIT),
         // The other reasons concern only this node and say nothing about the vault.
         _ => (Reason::NotHere, Duration::ZERO),
     };
-    refused_frame(vault, request, id, reason, wait)
+    refused_frame(vault, request, id, reason, tickets)
 }
 
-fn refused_frame(vault: &VaultId, request: &RequestId, id: RecordId, reason: Reason, wait: Duration) -> Body {
+fn refused_frame(
+    vault: &VaultId,
+    request: &RequestId,
+    id: RecordId,
+    (reason, wait): (Reason, Duration),
+    tickets: &Tickets,
+) -> Body {
     Body::Refused(proto::Refused {
         record_id: id_bits(id),
         vault_id: vault.as_str().to_owned(),
         request_id: request.as_str().to_owned(),
         reason: reason.into(),
         retry_after_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX),
+        tickets: tickets.encode(),
     })
+}
+
+/// Whether a node may send a request on after a refusal for this reason. If not, the refusal ends the request.
+pub fn may_reroute(reason: Reason) -> bool {
+    matches!(reason, Reason::NotHere | Reason::Unspecified | Reason::Lost)
+}
+
+/// A `VaultTombstones` frame for these records.
+pub fn tombstones<'a>(vault: &VaultId, records: impl IntoIterator<Item = &'a Record>) -> Body {
+    let encode = |record: &Record| proto::vault_tombstones::Tombstone {
+        record_id: id_bits(record.id),
+        request_id: record.request.as_str().to_owned(),
+        expires_ms: record.expires.0,
+        tickets: record.tickets.copy().encode(),
+    };
+    let tombstones = records.into_iter().map(encode).collect();
+    Body::VaultTombstones(proto::VaultTombstones { vault_id: vault.as_str().to_owned(), tombstones })
 }
 
 pub fn id_bits(id: RecordId) -> Option<Bits> {

@@ -8,7 +8,6 @@ use tokio::sync::oneshot;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
 use waystation_cluster::claims::ClaimError;
-use waystation_cluster::remote::Remote;
 use waystation_domain::clock::Epoch;
 use waystation_domain::ids::{RequestId, VaultId};
 use waystation_platform::time;
@@ -23,6 +22,7 @@ use super::refusal::{Refusal, whole_seconds};
 use super::service::{Parts, VaultService};
 use super::span;
 use super::state::{AnswerVerdict, Polled};
+use super::tickets::Tickets;
 use super::waiter::{Outcome, Waiter};
 
 /// How long a request over HTTP waits for its acceptance.
@@ -82,13 +82,8 @@ impl VaultService {
         };
         let vault = VaultId::from(&*envelope.vault_id);
         let request = RequestId::from(&*envelope.request_id);
-        // The token of the first submission identifies its submitter, whatever address it uses now.
-        let first = vaults.with_known(vault.as_str(), |state, _| state.submitted_with_token(&request, &requester));
-        let submitter = match first.flatten() {
-            Some(address) => Submitter { address, token: requester.token },
-            None => Submitter { address: requester.address, token: Some(PollToken(rand::random())) },
-        };
-        let id = RecordId::of(body, submitter.address);
+        let submitter = Submitter { address: requester.address, token: Some(PollToken(rand::random())) };
+        let id = RecordId::of(body);
         let known = vaults.with_known(vault.as_str(), |state, _| state.is_known(&request, id)).unwrap_or(false);
         if !known
             && !is_charged
@@ -106,6 +101,7 @@ impl VaultService {
             frame: frame::write("request", text, now),
             expires: envelope.expires,
             submitter,
+            tickets: Tickets::issue(envelope.is_repeatable),
             waiter: Waiter::Http(sender),
             span: span::request(),
         };
@@ -124,7 +120,9 @@ impl VaultService {
             }
             Some(Outcome::Answered(answer)) => response(&answer),
             Some(Outcome::Refused(refusal)) => self.refused_for(&vault, &refusal),
-            None => self.refused_for(&vault, &Refusal::Unavailable),
+            None if envelope.is_repeatable => self.refused_for(&vault, &Refusal::Unavailable),
+            // The request may be on its way to the vault.
+            None => self.refused(&Refusal::Lost),
         }
     }
 
@@ -146,6 +144,7 @@ impl VaultService {
                 202,
                 &json!({"pending": true, "request_id": request, "message": "Response not yet available"}),
             ),
+            Polled::Lost => self.refused(&Refusal::Lost),
             Polled::Unknown => self.error(404, Refusal::Unknown.code(), &Refusal::Unknown.to_string(), None),
         }
     }
@@ -263,10 +262,7 @@ impl VaultService {
     /// Has another node keep a copy of a request that only this node has, so that its agent can poll there if this node
     /// dies.
     fn replicate(&self, vault: &VaultId, request: &RequestId, id: RecordId) {
-        let view = self.parts.context.cluster.nodes();
-        let hash = waystation_domain::placement::KeyHash::of(&[b"guard", request.as_str().as_bytes()]);
-        let replica = view.owners(hash).find(|owner| owner.run != self.parts.context.cluster.me);
-        if let Some(replica) = replica.map(|owner| Remote::Node(owner.run.clone())) {
+        if let Some(replica) = self.parts.context.replica_for(request) {
             self.parts
                 .vaults
                 .with_known(vault.as_str(), |state, context| state.replicate(request, id, &replica, context));
@@ -327,6 +323,7 @@ impl VaultService {
             Refusal::NotConnected(_) => error(503, None),
             Refusal::Full | Refusal::Unavailable => error(503, None).with("retry-after", 1),
             Refusal::Expired => error(400, None),
+            Refusal::Lost => error(410, None),
             Refusal::Unknown => error(404, None),
             Refusal::Duplicate(request) => error(409, Some(json!({"request_id": request.as_str()}))),
         };

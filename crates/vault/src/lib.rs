@@ -12,6 +12,7 @@
 //! | `answers` | finds answers at the other nodes, and forwards answers to them |
 //! | `vaults`, `lookup`, `register` | calls the state machines of vaults, and carries out their effects |
 //! | `state/` | the state machine of one vault, without input or output |
+//! | `tickets` | keep a vault from being asked twice to sign or write |
 //! | `context` | settings, cluster, metrics, tasks and drain state, which the parts above share |
 //! | `federation/` | exchange with other clusters; only its `handler` uses the parts above |
 //! | `pairing/` | pairs agents with vaults, and wakes vaults on phones |
@@ -38,6 +39,7 @@ mod session_mode;
 mod socket;
 mod span;
 mod state;
+mod tickets;
 mod vaults;
 mod waiter;
 

@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use futures::StreamExt;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
+use waystation_cluster::claims::ClaimError;
 use waystation_cluster::index::Topic;
 use waystation_cluster::presence::Located;
 use waystation_cluster::proto::{Done, Find, Notify, frame::Body};
@@ -32,7 +34,7 @@ impl Vaults {
         let presence = &self.context.cluster.presence;
         let principal = Principal::vault(vault.as_str());
         let located = match anew {
-            true => presence.locate_anew(&principal).await,
+            true => tokio::join!(presence.locate_anew(&principal), self.fetch_tombstones(&vault)).0,
             false => presence.locate(&principal).await,
         };
         self.with_known(vault.as_str(), |state, context| {
@@ -46,6 +48,16 @@ impl Vaults {
             };
             state.handle_located(result, context);
         });
+    }
+
+    /// A session here may be about to take over from a newer one, without the handover of a registration. Asks the
+    /// other nodes what the vault has got meanwhile, by a `Find` that names no request.
+    async fn fetch_tombstones(self: &Arc<Self>, vault: &VaultId) {
+        if self.with_known(vault.as_str(), |state, _| state.rank()).flatten().is_some() {
+            let find = Body::Find(Find { vault_id: vault.to_string(), ..Find::default() });
+            let key = Principal::vault(vault.as_str()).hash();
+            self.context.cluster.ask_nodes_with(Topic::Vault.into(), key, &find, FIND_TIMEOUT).await;
+        }
     }
 
     pub async fn ask_federation(self: Arc<Self>, vault: VaultId) {
@@ -70,10 +82,13 @@ impl Vaults {
         self.with_known(vault.as_str(), |state, context| state.handle_answer_not_found(&request, id, context));
     }
 
-    /// Sends a kept answer to the node that asks for it, before the reply.
+    /// Sends a kept answer to the node that asks for it, or else the vault's tombstones, before the reply.
     pub fn handle_find(self: &Arc<Self>, from: &NodeRun, find: &Find) -> Done {
         let request = RequestId::from(find.request_id.as_str());
-        if let Some(id) = frames::id_from(find.record_id.as_ref())
+        if find.record_id.is_none() {
+            let from = Remote::Node(from.clone());
+            self.with_known(&find.vault_id, |state, context| state.send_tombstones(&from, context));
+        } else if let Some(id) = frames::id_from(find.record_id.as_ref())
             && let Some(Some(kept)) =
                 self.with_known(&find.vault_id, |state, _| state.kept_answer(&request, id).cloned())
         {
@@ -130,6 +145,15 @@ impl VaultLookup for Arc<Vaults> {
 
     async fn is_owned(&self, vault: &VaultId) -> bool {
         self.context.cluster.claims.is_owned(&Principal::vault(vault.as_str())).await == Ok(true)
+    }
+
+    async fn owner(&self, vault: &VaultId) -> Result<Option<Bytes>, ClaimError> {
+        let (claims, principal) = (&self.context.cluster.claims, Principal::vault(vault.as_str()));
+        if claims.is_owned(&principal).await? {
+            return claims.owner_of(&principal).await;
+        }
+        let elsewhere = self.context.federation.owner(&principal).await.map_err(|_| ClaimError::Unavailable)?;
+        Ok(elsewhere.map(|(_, key)| key))
     }
 
     async fn forward_claim(&self, claim: &Claim) -> ForwardResult {

@@ -1,6 +1,6 @@
 //! Vaults that poll over HTTP. One node has the polling session of a vault, and its requests wait there. A load
 //! balancer may send each poll to another node, which then fetches from that one. If the session moved instead, all
-//! unanswered requests would come again.
+//! unanswered requests would come again, or fail.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -50,6 +50,8 @@ pub struct Poll {
     vault: VaultId,
     /// The last request that the vault has seen, if it says so; empty if it has seen none.
     last_seen: Option<String>,
+    /// Whether the vault says that it recognises repeats.
+    deduplicates: bool,
     /// The node that has the vault's polling session; `None` if it is this one.
     node: Option<NodeRun>,
     /// Orders the vault's polls at that node.
@@ -82,14 +84,15 @@ impl Polling {
     /// The vault polls: extends its polling session, at whichever node that is, or opens one here.
     pub async fn begin(&self, verified: &Verified, epoch: Epoch, last_seen: Option<String>) -> Poll {
         let vault = verified.vault_id.clone();
-        let mut poll = Poll { vault, last_seen, node: None, number: self.vaults.context.next_number() };
+        let number = self.vaults.context.next_number();
+        let mut poll = Poll { vault, last_seen, deduplicates: verified.deduplicates, node: None, number };
         let gets_requests = self.gets_requests(&poll.vault, true);
         if gets_requests == Some(true) {
             return poll;
         }
         let node = self.polling_node(&poll.vault).await;
         if let Some(node) = &node
-            && let Some(fetched) = self.fetch_from(node, &poll.vault, 0, None).await
+            && let Some(fetched) = self.fetch_from(node, &poll, 0).await
         {
             (poll.node, poll.number) = (Some(node.clone()), fetched.poll);
             return poll;
@@ -105,12 +108,12 @@ impl Polling {
     pub async fn fetch(&self, poll: &Poll) -> Option<String> {
         let last_seen = poll.last_seen.as_deref();
         if let Some(node) = &poll.node {
-            return match self.fetch_from(node, &poll.vault, poll.number, last_seen).await {
+            return match self.fetch_from(node, poll, poll.number).await {
                 Some(fetched) => Some(fetched.response).filter(|response| !response.is_empty()),
                 None => Some(poll.no_requests()),
             };
         }
-        let fetched = self.fetch_here(&poll.vault, poll.number, last_seen);
+        let fetched = self.fetch_here(&poll.vault, poll.number, last_seen, poll.deduplicates);
         let is_open =
             self.vaults.with_known(poll.vault.as_str(), |state, _| state.sessions().any(|s| s.outbox.is_none()));
         (!fetched.is_empty() || is_open != Some(true)).then(|| response(&fetched, last_seen))
@@ -129,7 +132,7 @@ impl Polling {
             let poll = self.vaults.context.next_number();
             return reply::Body::FetchedRequests(FetchedRequests { poll, response: String::new() });
         }
-        let fetched = self.fetch_here(&vault, fetch.poll, fetch.last_seen.as_deref());
+        let fetched = self.fetch_here(&vault, fetch.poll, fetch.last_seen.as_deref(), fetch.deduplicates);
         let response = if fetched.is_empty() { String::new() } else { response(&fetched, None) };
         reply::Body::FetchedRequests(FetchedRequests { poll: fetch.poll, response })
     }
@@ -192,16 +195,15 @@ impl Polling {
 
     /// Fetches requests from the node with the polling session. `None` if the session is not there, or the node does
     /// not reply.
-    async fn fetch_from(
-        &self,
-        node: &NodeRun,
-        vault: &VaultId,
-        poll: u64,
-        last_seen: Option<&str>,
-    ) -> Option<FetchedRequests> {
+    async fn fetch_from(&self, node: &NodeRun, poll: &Poll, number: u64) -> Option<FetchedRequests> {
         // An id that is too long stands for no request, like an empty one.
-        let last_seen = last_seen.map(|id| if id.len() > MAX_ID_BYTES { "" } else { id });
-        let fetch = FetchRequests { vault_id: vault.to_string(), poll, last_seen: last_seen.map(str::to_owned) };
+        let last_seen = poll.last_seen.as_deref().map(|id| if id.len() > MAX_ID_BYTES { "" } else { id });
+        let fetch = FetchRequests {
+            vault_id: poll.vault.to_string(),
+            poll: number,
+            last_seen: last_seen.map(str::to_owned),
+            deduplicates: poll.deduplicates,
+        };
         match self.vaults.context.cluster.links.ask(node, Body::FetchRequests(fetch), TIMEOUT).await {
             Ok(reply::Body::FetchedRequests(fetched)) => Some(fetched),
             _ => None,
@@ -209,7 +211,13 @@ impl Polling {
     }
 
     /// Fetches requests from the polling session here, unless a newer poll does.
-    fn fetch_here(&self, vault: &VaultId, poll: u64, last_seen: Option<&str>) -> Vec<(RequestId, Utf8Bytes)> {
+    fn fetch_here(
+        &self,
+        vault: &VaultId,
+        poll: u64,
+        last_seen: Option<&str>,
+        deduplicates: bool,
+    ) -> Vec<(RequestId, Utf8Bytes)> {
         let is_lost = {
             let mut pollers = self.pollers.lock();
             let Some(poller) = pollers.get_mut(vault).filter(|poller| poller.newest <= poll) else { return Vec::new() };
@@ -218,8 +226,9 @@ impl Polling {
             let sent = poller.last_sent.as_ref();
             sent.is_some_and(|sent| last_seen.is_some_and(|seen| seen != sent.as_str()))
         };
-        let fetched =
-            self.vaults.with_known(vault.as_str(), |state, context| state.handle_fetch(is_lost, MAX_REQUESTS, context));
+        let fetched = self.vaults.with_known(vault.as_str(), |state, context| {
+            state.handle_fetch(is_lost, deduplicates, MAX_REQUESTS, context)
+        });
         let fetched = fetched.unwrap_or_default();
         if let (Some((last, _)), Some(poller)) = (fetched.last(), self.pollers.lock().get_mut(vault)) {
             poller.last_sent = Some(last.clone());

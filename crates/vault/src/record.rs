@@ -13,10 +13,11 @@ use waystation_wire::dcp::envelope::RecordId;
 
 use super::refusal::Refusal;
 use super::span;
+use super::tickets::Tickets;
 use super::waiter::Waiter;
 
 /// Approximate memory of a record without its texts, in bytes.
-const OVERHEAD: usize = 512;
+pub const OVERHEAD: usize = 512;
 
 /// Most replicas that are told of the end of one record. If an agent reconnects to more nodes than that, the latest are
 /// told.
@@ -78,13 +79,14 @@ impl Submitter {
 /// A request from an agent of this node.
 #[derive(Debug)]
 pub struct NewRequest {
-    /// Identifies the request by its submitter and envelope.
+    /// Identifies the request by its envelope.
     pub id: RecordId,
     /// The agent's id for it.
     pub request: RequestId,
     pub frame: Utf8Bytes,
     pub expires: Millis,
     pub submitter: Submitter,
+    pub tickets: Tickets,
     pub waiter: Waiter,
     /// The trace span; ends with the answer.
     pub span: tracing::Span,
@@ -119,7 +121,7 @@ pub enum Location {
 
 #[derive(Debug)]
 pub struct Record {
-    /// Identifies the request by its submitter and envelope.
+    /// Identifies the request by its envelope.
     pub id: RecordId,
     /// The agent's id for it.
     pub request: RequestId,
@@ -135,6 +137,11 @@ pub struct Record {
     /// When this node received it, by the monotonic clock.
     pub received_at: Millis,
     pub submitter: Submitter,
+    /// Another client that has sent the same request, and may poll for its answer too.
+    pub repeater: Option<Submitter>,
+    pub tickets: Tickets,
+    /// Until when the answer is awaited although the request cannot be delivered again, by the monotonic clock.
+    pub withheld_until: Option<Millis>,
     /// Whether the record counts towards its address's share of the memory for unanswered requests.
     pub is_in_address_share: bool,
     /// The trace span, until it is answered.
@@ -177,6 +184,9 @@ impl Record {
             expires: new.expires,
             received_at: now,
             submitter: new.submitter,
+            repeater: None,
+            tickets: new.tickets,
+            withheld_until: None,
             is_in_address_share: false,
             span: new.span,
             origin: Origin::Local(new.waiter),
@@ -194,6 +204,11 @@ impl Record {
 
     pub fn is(&self, request: &RequestId, id: RecordId) -> bool {
         self.id == id && self.request == *request
+    }
+
+    /// Whether `requester` may poll for the answer.
+    pub fn authorizes(&self, requester: &Submitter) -> bool {
+        self.submitter.authorizes(requester) || self.repeater.is_some_and(|repeater| repeater.authorizes(requester))
     }
 
     /// Adds `node` to the replicas, which are told of the request's end.

@@ -42,6 +42,11 @@ pub enum Refusal {
     Unavailable,
     #[error("Message has expired")]
     Expired,
+    /// A request to sign or write has no answer, and its vault may have got it.
+    #[error(
+        "The request or its response may have been lost. The vault may have carried it out, and is not asked again"
+    )]
+    Lost,
     /// No such request of this submitter is known (HTTP).
     #[error("Request not found or expired")]
     Unknown,
@@ -57,6 +62,7 @@ impl Refusal {
             Self::VaultLimit(..) | Self::AddressLimit(_) | Self::SubjectLimit(_) => "RELAY_RATE_LIMITED",
             Self::Full | Self::Unavailable => "RELAY_UNAVAILABLE",
             Self::Expired => "RELAY_MESSAGE_EXPIRED",
+            Self::Lost => "RELAY_OUTCOME_UNKNOWN",
             Self::Unknown => "RELAY_TIMEOUT",
             Self::Duplicate(_) => "RELAY_DUPLICATE_REQUEST",
         }

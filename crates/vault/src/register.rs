@@ -53,7 +53,7 @@ impl Vaults {
     pub async fn open_session(self: &Arc<Self>, proof: &Verified, number: u64, epoch: Epoch, outbox: Option<Outbox>) {
         let vault = proof.vault_id.as_str();
         let proven = Bytes::copy_from_slice(&proof.signing_key.0);
-        let session = Session { number, epoch, key: proven.clone(), outbox };
+        let session = Session { number, epoch, key: proven.clone(), outbox, deduplicates: proof.deduplicates };
         let cluster = &self.context.cluster;
         let principal = Principal::vault(vault);
         let key = principal.hash();
@@ -144,6 +144,7 @@ mod tests {
             signing_key: PublicKey([7; 32]),
             signed_at: time::now(),
             nonce: vec![7; 32],
+            deduplicates: false,
         };
         let claim = async { while !matches!(received.recv().await.expect("the link has ended"), Body::Claim(_)) {} };
         tokio::select! {

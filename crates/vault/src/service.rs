@@ -27,6 +27,7 @@ use super::pairing::{Pairing, Push, PushService};
 use super::polling::Polling;
 use super::session_mode::{Role, SessionMessage, SessionMode};
 use super::state::VaultState;
+use super::tickets::Tickets;
 use super::vaults::Vaults;
 
 /// The interval of the upkeep.
@@ -170,6 +171,10 @@ impl FrameHandler for Parts {
                     let request = RequestId::from(accepted.request_id.as_str());
                     vaults.with_known(&accepted.vault_id, |state, context| {
                         state.handle_accepted(&request, id, accepted.remaining, context);
+                        if let Some(tickets) = &accepted.tickets {
+                            let (from, tickets) = (Remote::Node(from.clone()), Tickets::decode(Some(tickets)));
+                            state.handle_tickets(&from, &request, id, &tickets, context);
+                        }
                     });
                 }
             }
@@ -197,6 +202,10 @@ impl FrameHandler for Parts {
                 }
             }
             Body::VaultRank(report) => vaults.handle_rank(&report),
+            Body::VaultTombstones(list) => {
+                vaults.with(&list.vault_id, |state, context| state.handle_tombstones(&list, context));
+            }
+            Body::SessionProbe(probe) => reply(reply::Body::Done(self.session_mode.handle_probe(&probe))),
             Body::Find(find) => reply(reply::Body::Done(vaults.handle_find(from, &find))),
             Body::Poll(poll) => reply(reply::Body::Poll(self.answers.handle_poll(&poll))),
             Body::ForwardAnswer(answer) => reply(reply::Body::Done(self.answers.handle_forwarded(answer))),
@@ -261,6 +270,7 @@ pub(super) mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
+    use waystation_domain::address::AddressKey;
     use waystation_domain::clock::Epoch;
     use waystation_domain::ids::VaultId;
     use waystation_runtime::outbox::Outbox;
@@ -286,7 +296,7 @@ pub(super) mod tests {
         service.start(&Config::from_pairs([]).unwrap()).unwrap();
         let (vault, outbox) = (VaultId::from("vault_demo01"), Outbox::new(1 << 20));
         service.parts.session_mode.with(|table, context| {
-            table.vaults.begin_registration(1, &vault, &outbox, context);
+            table.vaults.begin_registration(1, &vault, AddressKey::OVERFLOW, &outbox, context);
             table.vaults.complete_registration(1, Epoch(1), context);
             table.vaults.open(&agents.me, SessionId([7; 16]), &vault, "token", context);
         });

@@ -34,8 +34,8 @@ use super::session_mode::VaultRegistration;
 use super::state::{Context, VaultState};
 use super::waiter::RESTART;
 
-/// How long a vault may take to answer before it is sent to another node, where it gets the request again. A vault
-/// whose handler fails never answers.
+/// How long a vault may take to answer before it is sent to another node, where it can still answer. A vault whose
+/// handler fails never answers.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The close code and reason that have a vault register again. The shipped client ignores error frames: it takes itself

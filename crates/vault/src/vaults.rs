@@ -22,7 +22,7 @@ use waystation_wire::dcp::envelope::RecordId;
 use super::context::ServiceContext;
 use super::limit::VaultLimit;
 use super::pairing::Push;
-use super::record::{NewRequest, Submitter};
+use super::record::{NewRequest, OVERHEAD, Submitter};
 use super::refusal::Refusal;
 use super::state::{Context, Polled, Usage, VaultState};
 
@@ -39,7 +39,8 @@ pub struct Vaults {
     pub push: OnceLock<Push>,
     max_pending: AtomicUsize,
     usage: Usage,
-    kept_answers: Mutex<VecDeque<KeptAnswer>>,
+    kept_answers: Mutex<VecDeque<Kept>>,
+    tombstones: Mutex<VecDeque<Kept>>,
     /// Frames that links have refused, each with its node.
     unsent: Mutex<Vec<(NodeRun, Body)>>,
 }
@@ -55,8 +56,8 @@ type SharedState = Arc<Mutex<VaultState>>;
 /// The hash of each request id, once for each vault that has such a request.
 type RequestIndex = HashTable<(u64, SharedState)>;
 
-/// A kept answer. The queue is ordered by the time of the answer.
-struct KeptAnswer {
+/// A kept answer or a tombstone. Their queues are in the order in which they were made.
+struct Kept {
     state: SharedState,
     request: RequestId,
     id: RecordId,
@@ -72,6 +73,7 @@ impl Vaults {
             max_pending: context.settings.max_pending.into(),
             usage: Usage::default(),
             kept_answers: Mutex::default(),
+            tombstones: Mutex::default(),
             unsent: Mutex::default(),
         })
     }
@@ -219,12 +221,23 @@ impl Vaults {
     }
 
     /// Removes the oldest kept answers while records use more memory than allowed. Runs for every request, so it only
-    /// reads while there is room.
+    /// reads while there is room. Tombstones go only while they take more than a quarter of the memory, so that large
+    /// answers cannot push them out.
     fn evict_answers(self: &Arc<Self>, context: &mut Context<'_>) {
-        while self.usage.bytes.load(Ordering::Relaxed) > self.context.settings.records_bytes {
-            let Some(kept) = self.kept_answers.lock().pop_front() else { return };
+        let limit = self.context.settings.records_bytes;
+        while self.usage.bytes.load(Ordering::Relaxed) > limit {
+            let tombstone = {
+                let mut tombstones = self.tombstones.lock();
+                if tombstones.len() * OVERHEAD > limit / 4 { tombstones.pop_front() } else { None }
+            };
+            let is_tombstone = tombstone.is_some();
+            let Some(kept) = tombstone.or_else(|| self.kept_answers.lock().pop_front()) else { return };
             let mut state = kept.state.lock();
-            state.forget(&kept.request, kept.id, context);
+            if is_tombstone {
+                state.remove_tombstone(&kept.request, kept.id, context);
+            } else {
+                state.forget(&kept.request, kept.id, context);
+            }
             self.execute_all(&kept.state, &mut state, context);
         }
     }
@@ -243,7 +256,7 @@ impl Vaults {
             || metrics.vaults.get() != metrics.sockets.get()
     }
 
-    /// Ends requests that have expired, and answers that have been kept long enough.
+    /// Ends requests that have expired, and answers and tombstones that have been kept long enough.
     pub fn sweep(self: &Arc<Self>, is_draining: bool) {
         let now = time::now();
         let mut vaults = 0;
@@ -257,9 +270,12 @@ impl Vaults {
         let metrics = &self.context.metrics.vault;
         metrics.vaults.set(vaults);
         metrics.record_bytes.set(i64::try_from(self.usage.bytes.load(Ordering::Relaxed)).unwrap_or(i64::MAX));
-        loop {
-            let Some(kept) = self.kept_answers.lock().pop_front_if(|oldest| oldest.expires <= now) else { return };
+        let expired = |queue: &Mutex<VecDeque<Kept>>| queue.lock().pop_front_if(|oldest| oldest.expires <= now);
+        while let Some(kept) = expired(&self.kept_answers) {
             self.run(&kept.state, now, |state, context| state.forget(&kept.request, kept.id, context));
+        }
+        while let Some(kept) = expired(&self.tombstones) {
+            self.run(&kept.state, now, |state, context| state.remove_tombstone(&kept.request, kept.id, context));
         }
     }
 }

@@ -147,15 +147,14 @@ async fn a_pending_request_repeated_on_another_node_is_answered_there() {
 }
 
 #[tokio::test]
-async fn an_identical_request_from_another_address_is_a_new_request() {
+async fn an_identical_request_from_another_address_gets_the_first_response() {
     let (nodes, mut vault, mut agent) = apart(3, &[]).await;
     let asked = exchange(&mut agent, &mut vault, "req_1").await;
 
-    let mut stranger = TestAgent::connect_from(nodes[2].public, ELSEWHERE).await;
-    stranger.submit(&asked).await;
-    vault.expect_request("req_1").await;
-    vault.respond("req_1", "qrvM").await;
-    assert_eq!(stranger.expect_response("req_1").await, "qrvM");
+    let mut moved = TestAgent::connect_from(nodes[2].public, ELSEWHERE).await;
+    moved.send_frame("request", asked).await;
+    moved.expect_response("req_1").await;
+    vault.expect_nothing().await;
 }
 
 #[tokio::test]

@@ -110,7 +110,7 @@ async fn a_request_that_expires_at_a_cluster_is_counted_for_that_cluster() {
         }
     };
     let Refused { record_id, vault_id, request_id, .. } = refused(&sent);
-    link.send(0, Body::Accepted(proto::Accepted { record_id, vault_id, request_id, remaining: None }));
+    link.send(0, Body::Accepted(proto::Accepted { record_id, vault_id, request_id, ..Default::default() }));
     let lapsed = format!(r#"waystation_federation_lapsed_total{{peer="{}"}}"#, cluster.url);
     metric_is(node.public, &lapsed, |lapsed| lapsed == 1.0).await;
 }
@@ -160,17 +160,14 @@ async fn a_report_on_a_request_that_the_cluster_was_not_sent_is_dropped() {
     let asked = envelope(VAULT, "req_1");
     agent.submit(&asked).await;
     vault.expect_request("req_1").await;
-    let sent = Deliver {
-        record_id: Some(bits(RecordId::of(&asked.to_string(), [127, 0, 0, 1].into()))),
-        ..delivery(0, &asked)
-    };
+    let sent = Deliver { record_id: Some(bits(RecordId::of(&asked.to_string()))), ..delivery(0, &asked) };
     let Refused { record_id, vault_id, request_id, .. } = refused(&sent);
     let frame = r#"{"type":"response","payload":{"request_id":"req_1"},"timestamp":"x"}"#.into();
     let answer = proto::Answer { record_id, vault_id: vault_id.clone(), request_id: request_id.clone(), frame };
     link.send(0, Body::Answer(answer.clone()));
     link.send(0, Body::Answer(proto::Answer { request_id: "another".to_owned(), ..answer.clone() }));
     link.send(0, Body::Refused(Refused { reason: Reason::RateLimited.into(), ..refused(&sent) }));
-    link.send(0, Body::Accepted(proto::Accepted { record_id, vault_id, request_id, remaining: None }));
+    link.send(0, Body::Accepted(proto::Accepted { record_id, vault_id, request_id, ..Default::default() }));
     link.send(0, Body::Answer(proto::Answer { record_id: None, ..answer.clone() }));
     link.send(0, Body::Answer(proto::Answer { frame: "no frame".into(), ..answer }));
     metric_is(node.public, NOT_ASKED, |count| count == 4.0).await;

@@ -218,18 +218,16 @@ async fn a_repeated_request_that_is_answered_gets_the_response_and_no_ack() {
 }
 
 #[tokio::test]
-async fn an_id_used_at_another_address_or_in_another_envelope_is_a_new_request() {
+async fn an_id_used_in_another_envelope_is_a_new_request() {
     let (node, mut vault, mut agent) = one_of_each(&[]).await;
     let envelope = agent.ask(VAULT, "req_1").await;
     vault.expect_request("req_1").await;
     vault.respond("req_1", "for the first").await;
     assert_eq!(agent.expect_response("req_1").await, "for the first");
 
-    let mut stranger = TestAgent::connect_from(node.public, ELSEWHERE).await;
-    stranger.submit(&envelope).await;
-    vault.expect_request("req_1").await;
-    vault.respond("req_1", "for the stranger").await;
-    assert_eq!(stranger.expect_response("req_1").await, "for the stranger");
+    let mut moved = TestAgent::connect_from(node.public, ELSEWHERE).await;
+    moved.send_frame("request", envelope.clone()).await;
+    assert_eq!(moved.expect_response("req_1").await, "for the first");
 
     let mut changed = envelope.clone();
     changed["encrypted_payload"] = json!("AAAA");

@@ -3,6 +3,7 @@
 mod abuse; // attacks that the original relay allowed
 mod agents; // agents on WebSockets
 mod agents_http; // agents over HTTP, and rules of all routes
+mod at_most_once; // a vault is not asked twice to sign or write
 mod limits; // rates, sizes, quotas and time-outs
 mod pairing; // invites, claims, phones and push tokens
 mod push_tls; // push calls over TLS

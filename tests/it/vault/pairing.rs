@@ -195,6 +195,23 @@ async fn a_phone_approves_an_agent() {
     assert_eq!(polled("status").await.expect(200), expected);
 }
 
+#[tokio::test]
+async fn only_the_first_approval_with_the_vaults_own_key_counts_at_any_node() {
+    let nodes = TestNode::cluster(2, &[]).await;
+    let _vault = TestVault::registered(nodes[0].public, VAULT, SEED).await;
+    let (invite, path) = (phone_invite(json!({})), |step| format!("{PHONES}/{PHONE}/{step}"));
+    let approve = async |node: usize, seed, hpke| {
+        let signing = waystation::wire::dcp::base64::encode(&key(seed).public_key().0);
+        let keys = json!({"vault_signing_public_key": signing, "vault_hpke_public_key": hpke});
+        post(nodes[node].public, &path("approve"), &with(approval(&invite), keys)).await.status
+    };
+    assert_eq!(approve(1, SEED + 1, "stranger").await, 403);
+    assert_eq!([approve(0, SEED, "phone").await, approve(1, SEED, "phone").await], [200, 200]);
+    assert_eq!(approve(1, SEED, "stranger").await, 409);
+    assert_eq!(post(nodes[1].public, &path("deny"), &json!({})).await.status, 409);
+    assert_eq!(get(nodes[1].public, &path("status")).await.expect(200)["vault_hpke_public_key"], "phone");
+}
+
 #[apply(on_both_backends)]
 #[tokio::test]
 async fn a_phone_denies_an_agent() {

@@ -10,7 +10,7 @@ use crate::admission::{SECRET, token};
 use crate::support::metrics::count;
 use crate::support::process::Process;
 use crate::support::release::released;
-use crate::support::{LONG_TIMEOUT, Socket, TestAgent, TestNode, TestVault, get, http, until, within};
+use crate::support::{ELSEWHERE, LONG_TIMEOUT, Socket, TestAgent, TestNode, TestVault, get, http, until, within};
 
 /// A vault that registers `name` on `path` without a key.
 async fn vault_at(address: SocketAddr, path: &str, name: &str) -> Socket {
@@ -212,6 +212,39 @@ async fn the_newest_registration_gets_new_pairs_and_the_older_keeps_its_own() {
     pair(&mut late, "v").await;
     accept(&mut old, "v").await;
     assert_eq!(late.next().await["type"], "paired");
+}
+
+/// A client at another address that has asked for the name `v`.
+async fn rival_at(address: SocketAddr) -> Socket {
+    let mut rival = Socket::open(address, "/ws", Some(ELSEWHERE)).await.unwrap();
+    rival.send(&json!({"type": "register", "vault_id": "v"})).await;
+    rival
+}
+
+#[tokio::test]
+async fn a_vault_that_answers_pings_keeps_its_name_against_other_addresses() {
+    let nodes = TestNode::cluster(2, &[]).await;
+    let mut vault = vault_at(nodes[0].public, "/ws", "v").await;
+    let others = async {
+        for mut rival in [rival_at(nodes[0].public).await, rival_at(nodes[1].public).await] {
+            expect_error(&mut rival, "RELAY_UNAUTHORIZED").await;
+        }
+        agent_at(nodes[1].public, "/ws-client", "v").await
+    };
+    // The vault answers pings while it waits for the pair.
+    let (_, mut agent) = tokio::join!(accept(&mut vault, "v"), others);
+    assert_eq!(agent.next().await["type"], "paired");
+}
+
+#[tokio::test]
+async fn a_vault_whose_old_socket_is_dead_returns_from_another_address() {
+    let nodes = TestNode::cluster(2, &[]).await;
+    // This client does not read, so it answers no ping.
+    let _dead = vault_at(nodes[0].public, "/ws", "v").await;
+    let mut vault = rival_at(nodes[1].public).await;
+    assert_eq!(vault.next().await["type"], "registered");
+    let _agent = agent_at(nodes[0].public, "/ws-client", "v").await;
+    accept(&mut vault, "v").await;
 }
 
 #[tokio::test]

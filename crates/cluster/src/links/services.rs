@@ -142,6 +142,8 @@ impl Services {
             | Body::Answer(_)
             | Body::Adopt(_)
             | Body::VaultRank(_)
+            | Body::VaultTombstones(_)
+            | Body::SessionProbe(_)
             | Body::ReserveMemory(_)
             | Body::Find(_)
             | Body::Poll(_)

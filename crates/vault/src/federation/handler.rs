@@ -8,6 +8,7 @@ use crate::frames::{self, ReceivedRecord};
 use crate::refusal::{Limit, Refusal};
 use crate::service::Parts;
 use crate::state::VaultState;
+use crate::tickets::Tickets;
 use waystation_cluster::convert;
 use waystation_cluster::federation_api::{Caller, ClusterName, FederationHandler};
 use waystation_cluster::proto::{self, Deliver, frame::Body};
@@ -34,6 +35,7 @@ impl FederationHandler for Parts {
         match body {
             Body::Deliver(deliver) => self.receive_request(caller, *deliver),
             Body::VaultRank(report) => self.receive_rank(caller, report),
+            Body::VaultTombstones(list) => self.receive_tombstones(list),
             Body::Locate(locate) => {
                 self.context.spawn(async move { context.federation.answer_locate(caller, ask, locate).await });
             }
@@ -128,8 +130,9 @@ impl Parts {
             return self.drop_message("malformed_frame");
         };
         let from = Remote::Caller(caller);
+        let tickets = Tickets::decode(deliver.tickets.as_ref());
         let refuse = |refusal: &Refusal| {
-            let body = frames::refused(&from, &vault, &request, id, refusal);
+            let body = frames::refused(&from, &vault, &request, id, refusal, &tickets);
             // The link counts the frames that it refuses, so the error needs no handling.
             let _ = self.context.federation.send_to_caller(caller, body);
         };

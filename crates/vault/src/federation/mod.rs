@@ -51,6 +51,8 @@ pub struct Federation {
     claims: CallerClaims,
     /// Permits for the reports of callers that are being passed on.
     reports: Arc<Semaphore>,
+    /// The same for their lists of tombstones.
+    tombstones: Arc<Semaphore>,
     log: Mutex<LogLimiter>,
 }
 
@@ -65,6 +67,7 @@ impl Federation {
             callers: Mutex::new(Callers::new(bytes)),
             claims: CallerClaims::default(),
             reports: Arc::new(Semaphore::new(moves::MAX_REPORTS)),
+            tombstones: Arc::new(Semaphore::new(moves::MAX_TOMBSTONE_LISTS)),
             log: Mutex::new(LogLimiter::once_a_minute()),
         }
     }
@@ -86,17 +89,22 @@ impl Federation {
         self.send_to_caller(caller, body).map_err(|_| Box::new(kept))
     }
 
-    /// Sends a request to a federated cluster. Returns the frame if it could not be sent, without its text.
+    /// Sends a request or tombstones to a federated cluster. Returns a request that could not be sent, without its
+    /// text.
     pub fn send_request(&self, cluster: &ClusterName, body: Body) -> Result<(), Box<Body>> {
         let deliver = match body {
             Body::Deliver(deliver) => *deliver,
-            // The state machine sends nothing else to a federated cluster.
-            body => return Err(Box::new(body)),
+            tombstones => {
+                // The link counts the frames that it refuses, so the error needs no handling.
+                let _ = self.cluster.federation.client.get().map(|client| client.send(cluster, None, tombstones));
+                return Ok(());
+            }
         };
         let unsent = Deliver {
             record_id: deliver.record_id,
             vault_id: deliver.vault_id.clone(),
             request_id: deliver.request_id.clone(),
+            tickets: deliver.tickets.clone(),
             ..Deliver::default()
         };
         // The other cluster need not know the agent's address and token.

@@ -9,7 +9,7 @@ use crate::vaults::Vaults;
 use waystation_cluster::convert;
 use waystation_cluster::federation_api::{Caller, ClusterName};
 use waystation_cluster::index::Topic;
-use waystation_cluster::proto::{VaultRank, frame::Body};
+use waystation_cluster::proto::{VaultRank, VaultTombstones, frame::Body};
 use waystation_domain::clock::Epoch;
 use waystation_domain::ids::VaultId;
 use waystation_domain::principal::{Liveness, Principal};
@@ -21,6 +21,9 @@ use super::Federation;
 /// The most reports that this node passes on at once. If a report is dropped, the vault's new session is found only
 /// when its older socket times out.
 pub const MAX_REPORTS: usize = 16_384;
+
+/// The most lists of tombstones that this node passes on at once.
+pub const MAX_TOMBSTONE_LISTS: usize = 256;
 
 impl Federation {
     /// Reports the rank of the vault's highest session at this node to all linked clusters.
@@ -70,6 +73,22 @@ impl Parts {
                 && let Err(error) = pairing.forward_pending(&report.vault_id.as_str().into(), time::now()).await
             {
                 tracing::debug!(%error, "could not send pairing claims to the cluster to which their vault has moved");
+            }
+            drop(permit);
+        });
+    }
+
+    /// Passes the tombstones of a vault that has moved to this cluster on to the nodes at which it is connected.
+    pub(super) fn receive_tombstones(&self, list: VaultTombstones) {
+        let Ok(permit) = self.context.federation.tombstones.clone().try_acquire_owned() else {
+            return self.context.metrics.drop_one("afar", "tombstones");
+        };
+        self.vaults.with_known(&list.vault_id, |state, context| state.handle_tombstones(&list, context));
+        let cluster = self.context.cluster.clone();
+        self.context.spawn(async move {
+            for node in cluster.index.nodes_with(Topic::Presence, Principal::vault(&list.vault_id).hash()).await {
+                // The link counts the frames that it refuses, so the error needs no handling.
+                let _ = cluster.links.send(&node, Body::VaultTombstones(list.clone()));
             }
             drop(permit);
         });

@@ -126,7 +126,7 @@ impl Pairing {
     }
 
     /// Handles a `pairing_result` frame from a socket that is registered for `socket_vault`, if it is registered.
-    /// Returns the claim's status for the `ack` frame: `approved`, `denied`, or `not_found`.
+    /// Returns the claim's status for the `ack` frame: `approved`, `denied`, or `not_found`. The first decision stands.
     ///
     /// # Errors
     /// [`ResolveError`]; the claim is unchanged.
@@ -144,8 +144,10 @@ impl Pairing {
         if found.value.vault_id.as_deref() != Some(decision.vault_id.as_str()) {
             return Err(ResolveError::NotOwner);
         }
-        found.value.end(decision.status, decision.agent_id.clone(), now);
-        self.store_claim(&found.value, found.version).await?;
+        if !matches!(found.value.status, ClaimStatus::Approved | ClaimStatus::Denied) {
+            found.value.end(decision.status, decision.agent_id.clone(), now);
+            self.store_claim(&found.value, found.version).await?;
+        }
         self.dequeue(claim_id, now).await?;
         if !self.update_claim_counts(&found.value, now) {
             self.inner.named_claims.insert(claim_id, found.value.status, self.client, now);

@@ -12,9 +12,9 @@
 //! - A **claim** is signed by the key that it contains and by no other. Claims with a registered invite and claims that
 //!   only name a vault wait in separate queues, so that a stranger who knows a vault's name cannot crowd out an agent
 //!   with an invite.
-//! - **Phone pairing**: anybody who sees an invite can approve it in the name of any vault, anybody who knows its id
-//!   can deny it, and a later decision replaces an earlier one. Only the invite's own signature is checked, here and on
-//!   every approval; and an id stays with the agent's key with which it was first seen.
+//! - **Phone pairing**: until an invite is decided, anybody who sees it can approve it, and anybody who knows its id
+//!   can deny it, because only the invite is signed. The first decision is final, an approval must name the signing key
+//!   that owns its vault's id, and an invite's id stays with the agent's key with which it was first seen.
 
 mod claims;
 mod federation;
@@ -35,6 +35,7 @@ use moka::sync::Cache;
 use serde::Serialize;
 use serde_json::json;
 
+use waystation_cluster::claims::ClaimError;
 use waystation_domain::address::AddressKey;
 use waystation_domain::clock::Millis;
 use waystation_domain::ids::VaultId;
@@ -114,6 +115,11 @@ pub enum PairingError {
     /// A record cannot be decoded or encoded, for example after a change of its format.
     #[error("a record of pairing is malformed: {0}; it goes by itself when it expires")]
     Malformed(#[from] serde_json::Error),
+    /// No store could say which key owns a vault's name.
+    #[error(
+        "the key of a vault could not be looked up; see to the stores and the links, clients try again by themselves"
+    )]
+    Owner,
 }
 
 /// The vault lookups that pairing needs.
@@ -128,6 +134,9 @@ pub trait VaultLookup: Send + Sync {
 
     /// Whether a key owns the vault's name in this cluster.
     async fn is_owned(&self, vault: &VaultId) -> bool;
+
+    /// The key that owns the vault's name, in this cluster or a federated one. Fails if that cannot be found out.
+    async fn owner(&self, vault: &VaultId) -> Result<Option<Bytes>, ClaimError>;
 
     /// Sends a claim to the federated cluster that has its vault, if any.
     async fn forward_claim(&self, claim: &Claim) -> ForwardResult;
@@ -259,6 +268,10 @@ mod fixture {
 
         async fn is_owned(&self, vault: &VaultId) -> bool {
             self.is_connected(vault).await
+        }
+
+        async fn owner(&self, vault: &VaultId) -> Result<Option<Bytes>, ClaimError> {
+            Ok(self.is_connected(vault).await.then(|| key().public_key().0.to_vec().into()))
         }
 
         async fn forward_claim(&self, _: &Claim) -> ForwardResult {

@@ -13,6 +13,7 @@ use waystation_cluster::replicated_records::SharedKind;
 use waystation_crypto::ed25519::PublicKey;
 use waystation_domain::clock::Millis;
 use waystation_wire::dcp::approval::{Approval, ApprovalError, denied_reason};
+use waystation_wire::dcp::base64;
 use waystation_wire::dcp::invite::Invite;
 use waystation_wire::dcp::stored_claim::{CLAIM_RETENTION, CLAIM_TIMEOUT, ClaimStatus};
 
@@ -35,7 +36,7 @@ struct PhonePairing {
     status: ClaimStatus,
     /// When it was first seen, in milliseconds since 1970.
     since: u64,
-    /// When it was last decided, in milliseconds since 1970.
+    /// When it was decided, in milliseconds since 1970.
     decided: Option<u64>,
     approved: Option<Approved>,
     denied_reason: Option<String>,
@@ -94,7 +95,11 @@ impl PhonePairing {
     fn decide(&mut self, status: ClaimStatus, now: Millis) {
         self.status = status;
         self.decided = Some(now.0);
-        (self.approved, self.denied_reason) = (None, None);
+    }
+
+    /// Whether the agent would learn the same from both pairings, apart from the reason for a denial.
+    fn agrees_with(&self, other: &Self) -> bool {
+        self.status == other.status && json!(self.approved) == json!(other.approved)
     }
 
     /// Marks the pairing as expired if it is undecided and its time is over.
@@ -179,7 +184,12 @@ impl Pairing {
     ) -> Result<PairingResponse, PairingResponse> {
         let approval = Approval::verify(body, invite_id, now)
             .map_err(|error| PairingResponse::refused(400, &error.to_string()))?;
-        let (mut pairing, version) = self.phone_pairing_for(&approval.invite, now).await?;
+        let owner = self.inner.vaults.owner(&approval.vault_id).await.map_err(|_| PairingError::Owner)?;
+        let named = base64::decode_array::<32>(&approval.vault_signing_public_key).ok();
+        if owner.is_some_and(|owner| named.is_none_or(|named| owner != named[..])) {
+            return Err(PairingResponse::refused(403, "vault_id is already registered to a different key"));
+        }
+        let known = self.phone_pairing_for(&approval.invite, now).await?;
         let answer = json!({
             "success": true,
             "invite_id": invite_id,
@@ -189,6 +199,7 @@ impl Pairing {
             "vault_hpke_public_key": approval.vault_hpke_public_key,
             "vault_signing_public_key": approval.vault_signing_public_key,
         });
+        let mut pairing = PhonePairing { since: known.0.since, ..PhonePairing::new(now) };
         pairing.decide(ClaimStatus::Approved, now);
         pairing.set_invite(approval.invite);
         pairing.approved = Some(Approved {
@@ -199,7 +210,7 @@ impl Pairing {
             approved_scopes: approval.approved_scopes,
             approved_budget: approval.approved_budget,
         });
-        self.store_phone_pairing(invite_id, &pairing, version, now).await?;
+        self.settle(invite_id, &known, &pairing, now).await?;
         Ok(PairingResponse::ok(&answer))
     }
 
@@ -213,16 +224,35 @@ impl Pairing {
             return Err(PairingResponse::refused(400, "invite_id too long (max 256 bytes)"));
         }
         let known = self.phone_pairing(invite_id, now).await?;
-        let (mut pairing, version) = known.unwrap_or_else(|| (PhonePairing::new(now), 0));
+        let known = known.unwrap_or_else(|| (PhonePairing::new(now), 0));
+        let mut pairing =
+            PhonePairing { invite: known.0.invite.clone(), since: known.0.since, ..PhonePairing::new(now) };
         pairing.decide(ClaimStatus::Denied, now);
         pairing.denied_reason = denied_reason(body);
-        let is_unknown = pairing.invite.is_none();
-        let recent = if is_unknown { &self.inner.unknown_denials } else { &self.inner.phones };
-        if !recent.insert(invite_id, pairing.status, self.client, now) {
+        let recent = if pairing.invite.is_none() { &self.inner.unknown_denials } else { &self.inner.phones };
+        if known.0.decided.is_none() && !recent.insert(invite_id, pairing.status, self.client, now) {
             return Err(PairingResponse::refused(429, "Too many denials; try again later"));
         }
-        self.store_phone_pairing(invite_id, &pairing, version, now).await?;
+        self.settle(invite_id, &known, &pairing, now).await?;
         Ok(PairingResponse::ok(&json!({"success": true, "invite_id": invite_id, "status": pairing.status})))
+    }
+
+    /// Stores a decision on the `known` pairing. Fails if another came first, unless the two agree, as in a retry.
+    async fn settle(
+        &self,
+        invite_id: &str,
+        (known, version): &Versioned,
+        decided: &PhonePairing,
+        now: Millis,
+    ) -> Result<(), PairingResponse> {
+        let stands = if known.decided.is_some() {
+            known.agrees_with(decided)
+        } else {
+            self.store_phone_pairing(invite_id, decided, *version, now).await?;
+            // Another caller may have decided since the pairing was read.
+            self.phone_pairing(invite_id, now).await?.is_none_or(|(stored, _)| stored.agrees_with(decided))
+        };
+        if stands { Ok(()) } else { Err(PairingResponse::refused(409, "Pairing is already decided")) }
     }
 
     /// The pairing of an invite: the stored one if the same key signed it, or a new one. Fails if this node has no room
@@ -261,7 +291,12 @@ impl Pairing {
             replaces: version,
             expires: pairing.expires_at(),
         };
-        self.write_record(header, pairing).await?;
+        // The denial of an unknown invite still has to take the invite.
+        if pairing.decided.is_some() && pairing.invite.is_some() {
+            self.write_final_record(header, pairing).await?;
+        } else {
+            self.write_record(header, pairing).await?;
+        }
         self.inner.phones.update(invite_id, pairing.status, now);
         Ok(())
     }

@@ -114,7 +114,13 @@ mod tests {
     use super::*;
 
     fn proof(vault: &str) -> Verified {
-        Verified { vault_id: vault.into(), signing_key: key().public_key(), signed_at: NOW, nonce: vec![0; 32] }
+        Verified {
+            vault_id: vault.into(),
+            signing_key: key().public_key(),
+            signed_at: NOW,
+            nonce: vec![0; 32],
+            deduplicates: false,
+        }
     }
 
     async fn register(pairing: &Pairing, token: &str, device: Option<&str>, now: Millis) -> (u16, Value) {

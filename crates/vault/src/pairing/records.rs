@@ -101,12 +101,31 @@ impl Pairing {
         header: RecordHeader<'_>,
         value: &T,
     ) -> Result<(), PairingError> {
+        self.write_version(self.records().next_version(header.replaces), header, value).await
+    }
+
+    /// Stores `value` as a record that replaces all ordinary versions, but no earlier one of this sort. The larger
+    /// version wins, so these count down. Of two that nodes write without seeing each other, the first then stands.
+    pub(super) async fn write_final_record<T: Serialize + Sync>(
+        &self,
+        header: RecordHeader<'_>,
+        value: &T,
+    ) -> Result<(), PairingError> {
+        self.write_version(u64::MAX - self.records().next_version(0), header, value).await
+    }
+
+    async fn write_version<T: Serialize + Sync>(
+        &self,
+        version: u64,
+        header: RecordHeader<'_>,
+        value: &T,
+    ) -> Result<(), PairingError> {
         let record = SharedRecord {
             kind: header.kind.into(),
             id: header.id.to_owned(),
             tag: header.tag.to_owned(),
             value: serde_json::to_vec(value)?.into(),
-            version: self.records().next_version(header.replaces),
+            version,
             expires_ms: header.expires.0,
         };
         Ok(self.records().store(record).await?)
@@ -164,8 +183,9 @@ pub(super) mod fake {
             self.check()?;
             let key = (record.kind.clone(), record.id.clone());
             let mut records = self.records.lock();
-            assert!(records.get(&key).is_none_or(|old| old.version < record.version), "a stale version: {record:?}");
-            records.insert(key, record);
+            if records.get(&key).is_none_or(|old| old.version < record.version) {
+                records.insert(key, record);
+            }
             Ok(())
         }
 

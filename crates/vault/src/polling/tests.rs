@@ -58,7 +58,12 @@ async fn a_poll_takes_no_request_from_a_newer_one() {
 async fn a_poll_at_another_node_fetches_each_request_once_or_again_if_its_response_was_lost() {
     let service = online().await;
     let fetch = |poll: u64, last_seen: &str| {
-        let fetch = FetchRequests { vault_id: VAULT.to_owned(), poll, last_seen: Some(last_seen.to_owned()) };
+        let fetch = FetchRequests {
+            vault_id: VAULT.to_owned(),
+            poll,
+            last_seen: Some(last_seen.to_owned()),
+            deduplicates: false,
+        };
         match service.parts.polling.handle_fetch(&fetch) {
             reply::Body::FetchedRequests(fetched) => Some((fetched.poll, fetched.response.contains("req_1"))),
             _ => None,
@@ -83,7 +88,7 @@ async fn only_a_new_poll_at_another_node_extends_the_session() {
     let (polling, vault) = (&service.parts.polling, VaultId::from(VAULT));
     for (poll, is_extended) in [(u64::MAX, false), (0, true)] {
         polling.pollers.lock().get_mut(&vault).unwrap().until = Millis(0);
-        let fetch = FetchRequests { vault_id: VAULT.to_owned(), poll, last_seen: None };
+        let fetch = FetchRequests { vault_id: VAULT.to_owned(), poll, last_seen: None, deduplicates: false };
         assert!(matches!(polling.handle_fetch(&fetch), reply::Body::FetchedRequests(_)));
         assert_eq!(polling.pollers.lock().get(&vault).unwrap().until > Millis(0), is_extended, "{poll}");
     }

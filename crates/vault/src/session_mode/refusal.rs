@@ -19,6 +19,9 @@ pub enum Refusal {
     /// A key owns the name.
     #[error("vault_id belongs to a key: use signed registration and requests")]
     HasKey,
+    /// A vault at another address is connected under the name.
+    #[error("vault_id is in use by a vault that is still connected")]
+    InUse,
     #[error("vault_id too long (max {MAX_ID_BYTES} bytes)")]
     IdTooLong,
     /// The rate limit of the client's address is reached; the time until it has room.
@@ -43,7 +46,7 @@ pub enum Refusal {
 impl Refusal {
     pub fn code(&self) -> &'static str {
         match self {
-            Self::Off | Self::HasKey | Self::IdTooLong => "RELAY_UNAUTHORIZED",
+            Self::Off | Self::HasKey | Self::InUse | Self::IdTooLong => "RELAY_UNAUTHORIZED",
             Self::AddressLimit(_) => "RELAY_RATE_LIMITED",
             Self::Unavailable | Self::Full(_) => "RELAY_UNAVAILABLE",
             Self::NotConnected(_) => "RELAY_VAULT_NOT_CONNECTED",
@@ -56,6 +59,7 @@ impl Refusal {
         match self {
             Self::Off => "off",
             Self::HasKey => "has_key",
+            Self::InUse => "in_use",
             Self::IdTooLong => "id_too_long",
             Self::AddressLimit(_) => "address_limit",
             Self::Unavailable => "unavailable",

@@ -10,7 +10,7 @@ use crate::context::ServiceContext;
 use crate::refusal::Limit;
 use waystation_cluster::links::LinkRefused;
 use waystation_cluster::presence::Located;
-use waystation_cluster::proto::frame::Body;
+use waystation_cluster::proto::{Done, SessionProbe, frame::Body, reply};
 use waystation_cluster::resync::Resync;
 use waystation_domain::address::AddressKey;
 use waystation_domain::clock::Epoch;
@@ -28,6 +28,13 @@ const BINDING_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The delay between two attempts.
 const BINDING_RETRY_DELAY: Duration = Duration::from_millis(250);
+
+/// How long a registration waits for the sockets of other addresses to close. The edge closes one that has not answered
+/// a ping for five seconds, and checks that once a second.
+const RIVAL_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// How often it looks at them meanwhile, and how long their node may take to reply.
+const RIVAL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The longest delay before the state of endpoints is sent again, if the link was full.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(1);
@@ -138,6 +145,45 @@ impl SessionMode {
             }
         };
         tokio::time::timeout(BINDING_TIMEOUT, asking).await.ok()
+    }
+
+    /// Waits until no socket from another address has the name. Fails if one stays open, and so answers pings.
+    pub async fn await_name(self: &Arc<Self>, vault: &VaultId, address: AddressKey) -> Result<(), Refusal> {
+        let probe = SessionProbe { vault_id: vault.to_string(), address: address.to_string() };
+        let deadline = time::monotonic().plus(RIVAL_TIMEOUT);
+        loop {
+            let is_last = time::monotonic() >= deadline;
+            match self.probe_rivals(&probe).await {
+                Err(_) if !is_last => tokio::time::sleep(RIVAL_INTERVAL).await,
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// Fails if a socket from another address has the name, here or at the node of its newest registration.
+    async fn probe_rivals(self: &Arc<Self>, probe: &SessionProbe) -> Result<(), Refusal> {
+        if self.handle_probe(probe).yes {
+            return Err(Refusal::InUse);
+        }
+        let cluster = &self.context.cluster;
+        let node = match cluster.presence.locate(&Principal::session(&probe.vault_id)).await {
+            Located::At { run, .. } => run,
+            Located::Absent | Located::Lost(_) => return Ok(()),
+            Located::Unreachable => return Err(Refusal::Unavailable),
+        };
+        // Release 0.5.0 would never reply, and so keep out the vault itself.
+        if cluster.nodes().others().any(|member| member.run == node && member.info.version.starts_with("0.5.")) {
+            return Ok(());
+        }
+        match cluster.links.ask(&node, Body::SessionProbe(probe.clone()), RIVAL_INTERVAL).await {
+            Ok(reply::Body::Done(Done { yes: false, .. })) => Ok(()),
+            Ok(reply::Body::Done(_)) => Err(Refusal::InUse),
+            _ => Err(Refusal::Unavailable),
+        }
+    }
+
+    pub fn handle_probe(self: &Arc<Self>, probe: &SessionProbe) -> Done {
+        Done { yes: self.with(|table, _| table.vaults.probe_rivals(&probe.vault_id, &probe.address)), count: 0 }
     }
 
     /// An epoch for a new registration of `vault`, newer than any known one. Fails if a key owns the name.

@@ -164,15 +164,15 @@ impl VaultRegistration {
         let vault = VaultId::from(&*vault);
         self.was_tried.store(true, Ordering::Relaxed);
         self.mode.with(|table, context| {
-            table.vaults.begin_registration(self.socket, &vault, &self.outbox, context);
+            table.vaults.begin_registration(self.socket, &vault, address, &self.outbox, context);
         });
-        Step::Wait(Box::pin(self.clone().complete_registration(vault)))
+        Step::Wait(Box::pin(self.clone().complete_registration(vault, address)))
     }
 
-    async fn complete_registration(self: Arc<Self>, vault: VaultId) {
+    async fn complete_registration(self: Arc<Self>, vault: VaultId, address: AddressKey) {
         let mode = &self.mode;
-        match mode.new_epoch(&vault).await {
-            Ok(epoch) => mode.with(|table, context| table.vaults.complete_registration(self.socket, epoch, context)),
+        match self.take_name(&vault, address).await {
+            Ok(()) => {}
             // A key owns the name: ends this registration and all others of that name without a key.
             Err(Refusal::HasKey) => mode.with(|table, context| table.vaults.key_bound(vault.as_str(), context)),
             Err(refusal) => {
@@ -186,6 +186,19 @@ impl VaultRegistration {
         if self.outbox.is_closed() {
             self.unregister();
         }
+    }
+
+    async fn take_name(&self, vault: &VaultId, address: AddressKey) -> Result<(), Refusal> {
+        self.mode.await_name(vault, address).await?;
+        let epoch = self.mode.new_epoch(vault).await?;
+        self.mode.with(|table, context| {
+            // Another client may have waited for the name too.
+            if table.vaults.probe_rivals(vault.as_str(), &address.to_string()) {
+                return Err(Refusal::InUse);
+            }
+            table.vaults.complete_registration(self.socket, epoch, context);
+            Ok(())
+        })
     }
 
     /// Whether session mode is on and `kind` is one of its frames, other than `register`.

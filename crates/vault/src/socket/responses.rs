@@ -63,7 +63,6 @@ impl VaultSocket {
             }
             // Another key owns the vault's name now.
             None => self.acknowledge(&request, false, now),
-            Some(AnswerVerdict::Unknown) if self.parts.context.is_alone() => self.acknowledge(&request, false, now),
             Some(verdict) => {
                 let socket = self.clone();
                 return Step::Wait(Box::pin(async move {
@@ -76,7 +75,7 @@ impl VaultSocket {
     }
 
     /// Rejects a message above the operator's limit. If it answers a request, only that request ends. If the connection
-    /// were closed, the vault would get the request again, give the same answer, and lose the next connection too.
+    /// were closed, the vault would get a read again, give the same answer, and lose the next connection too.
     pub(super) fn reject_oversized(&self, message: &[u8]) -> Step {
         let response = Frame::parse(message).filter(|frame| frame.kind == "response").and_then(|frame| frame.payload);
         let fields = response.and_then(|payload| Fields::parse(payload.get().as_bytes()));

@@ -21,7 +21,7 @@ fn registered() -> VaultProtocol {
     let service = VaultService::alone();
     let protocol = VaultProtocol::new(service.clone(), Ipv4Addr::LOCALHOST.into(), None, Outbox::new(1 << 20), LIMIT);
     let (number, outbox) = (protocol.socket.number, Some(protocol.socket.outbox.clone()));
-    let session = Session { number, epoch: Epoch(1), key: "its key".into(), outbox };
+    let session = Session { number, epoch: Epoch(1), key: "its key".into(), outbox, deduplicates: false };
     service.parts.vaults.with(VAULT, |state, context| state.handle_session_opened(session, context));
     *protocol.socket.vault.lock() = Some(VAULT.into());
     protocol
@@ -37,6 +37,7 @@ async fn a_vault_whose_key_cannot_be_checked_is_asked_to_try_again() {
         signing_key: PublicKey([7; 32]),
         signed_at: time::now(),
         nonce: vec![7; 32],
+        deduplicates: false,
     };
     protocol.socket.clone().complete_registration(verified).await;
     let next = outbox.poll_next(&mut Context::from_waker(Waker::noop()));

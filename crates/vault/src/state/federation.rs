@@ -126,23 +126,25 @@ impl VaultState {
         let request = received.request.clone();
         let id = received.id;
         if received.expires <= context.now {
-            return self.refuse_to(caller, &request, id, &Refusal::Expired, context);
+            return self.refuse_to(caller, &received, &Refusal::Expired, context);
         }
         if let Some(known) = self.records.get_mut(&request, id) {
             let body = match &known.answer {
                 Some(answer) => Some(frames::answer(&vault, &request, id, answer)),
                 // This cluster does not have the vault: it has sent the request to another cluster itself. Both would
                 // wait for each other.
-                None if known.is_in_federation() => Some(frames::not_here(&vault, &request, id)),
+                None if known.is_in_federation() => Some(frames::not_here(&vault, &request, id, &received.tickets)),
                 None => {
                     add_waiting_node(known, caller.clone());
-                    known.accepted.then(|| frames::accepted(&vault, &request, id, None))
+                    let body = known.accepted.then(|| frames::accepted(&vault, &request, id, None));
+                    self.handle_tickets(caller, &request, id, &received.tickets, context);
+                    body
                 }
             };
             return context.effects.extend(body.map(|body| Effect::SendFrame(caller.clone(), body)));
         }
         if self.has_no_room(&received.submitter, received.frame.len(), context) {
-            return self.refuse_to(caller, &request, id, &Refusal::Full, context);
+            return self.refuse_to(caller, &received, &Refusal::Full, context);
         }
         if matches!(self.route, Route::At(Remote::Cluster(_), _)) && !context.topology.is_alone() {
             // The caller may have heard of a session at another node of this cluster before this node has.

@@ -12,10 +12,10 @@ use waystation_domain::ids::RequestId;
 use waystation_domain::principal::Liveness;
 use waystation_wire::dcp::envelope::RecordId;
 
-use super::outcomes::send_to_others;
+use super::outcomes::send_refusals;
 use super::{Context, Effect, Rank, Route, VaultState};
 
-/// Most kept answers that are handed over. A repeat of an older request is delivered to the vault again.
+/// Most kept answers that are handed over. A repeat of an older read is delivered to the vault again.
 const MAX_ANSWERS: usize = 100;
 
 /// The longest wait for the handover from other nodes before deliveries begin. The nodes are asked with a shorter
@@ -51,6 +51,7 @@ impl VaultState {
             return HandoverReply::Sent(0);
         }
         let before = context.effects.len();
+        self.send_tombstones(node, context);
         self.send_answers(node, context);
         for (request, id) in self.open_requests(|_| true) {
             self.hand_over_request(&request, id, node, context);
@@ -81,7 +82,7 @@ impl VaultState {
                     record.origin = Origin::Local(Waiter::Nobody);
                 }
             }
-            send_to_others(&record, context, |_| frames::not_here(&self.vault, request, id));
+            send_refusals(&mut record, context, |_, tickets| frames::not_here(&self.vault, request, id, tickets));
         }
     }
 
@@ -115,6 +116,7 @@ impl VaultState {
     pub(super) fn move_to(&mut self, node: Remote, rank: Rank, context: &mut Context<'_>) {
         self.waiting_until = None;
         context.effects.push(Effect::ReleasePresence(self.epoch));
+        self.send_tombstones(&node, context);
         self.route = Route::At(node, rank);
         self.return_requests(context);
         self.route_requests(context);
@@ -122,10 +124,12 @@ impl VaultState {
 
     /// This node is stopping: `node` takes over the records for which agents may still poll.
     pub fn hand_over(&mut self, node: &Remote, context: &mut Context<'_>) {
-        for record in self.records.iter() {
+        self.send_tombstones(node, context);
+        for record in self.records.iter_mut() {
             let unattended = record.accepted && matches!(record.origin, Origin::Local(Waiter::Nobody));
             if !record.is_open() || unattended {
-                let mut body = frames::replicate(&self.vault, record, context.me);
+                let tickets = record.tickets.take();
+                let mut body = frames::replicate(&self.vault, record, &tickets, context.me);
                 body.origin_node.clear();
                 context.effects.push(Effect::SendFrame(node.clone(), Body::Deliver(Box::new(body))));
             }
@@ -141,7 +145,7 @@ impl VaultState {
             if record.is_open() {
                 record.add_replica(node.clone());
             }
-            let body = frames::replicate(&self.vault, record, context.me);
+            let body = frames::replicate(&self.vault, record, &record.tickets.copy(), context.me);
             context.effects.push(Effect::SendFrame(node.clone(), Body::Deliver(Box::new(body))));
         }
     }
@@ -150,7 +154,8 @@ impl VaultState {
         let mut kept: Vec<_> = self.records.iter().filter(|r| !r.is_open() && r.expires > context.now).collect();
         kept.sort_unstable_by_key(|record| std::cmp::Reverse(record.order));
         for record in kept.into_iter().take(MAX_ANSWERS) {
-            context.effects.push(Effect::SendFrame(node.clone(), frames::deliver(&self.vault, record)));
+            let body = frames::deliver(&self.vault, record, &record.tickets.copy());
+            context.effects.push(Effect::SendFrame(node.clone(), body));
         }
     }
 }

@@ -7,7 +7,9 @@
 //! - if the origin dies, the home keeps the answer for a poll or a repeat of the request.
 //!
 //! When a vault registers at a node, that node asks all that know the vault for their records ([`handover`]). So a
-//! request follows its vault, and is delivered again each time the vault reconnects before it has answered.
+//! request follows its vault, and a read is delivered again each time the vault reconnects before it has answered. A
+//! request to sign or write is delivered only once, unless the session says that the vault recognises repeats
+//! ([`at_most_once`]).
 //!
 //! Inputs are `handle_…` functions, one for each event. Other functions that change the state are commands of this
 //! node, such as [`VaultState::expire`].
@@ -21,7 +23,10 @@
 //! | `located`, `answer_not_found`, `outranked`, `node_lost`, `link_up`, `send_failed`, `timer` | `routing` |
 //! | `federated_request`, `federation_lookup`, `federation_notice` | `federation` |
 //! | `rank_in` and `gone_from` of other clusters | `moves` |
+//! | `tickets` of another node | `at_most_once` |
+//! | `tombstones` of another node | `tombstones` |
 
+mod at_most_once;
 mod federation;
 mod handover;
 mod moves;
@@ -33,6 +38,7 @@ mod sessions;
 mod sweep;
 #[cfg(test)]
 mod tests;
+mod tombstones;
 mod usage;
 
 use std::sync::atomic::Ordering;
@@ -94,6 +100,10 @@ pub enum Effect {
     NotifyPhones(RequestId, Millis),
     /// Keep the answer of the request until then.
     KeepAnswer(RequestId, RecordId, Millis),
+    /// Keep the tombstone of the request until then.
+    KeepTombstone(RequestId, RecordId, Millis),
+    /// Choose another node, then call [`VaultState::send_tombstone`].
+    ShareTombstone(RequestId, RecordId),
 }
 
 /// Limits that the operator sets.
@@ -140,6 +150,8 @@ pub struct Session {
     pub key: Bytes,
     /// The socket's outbox; none if the vault polls.
     pub outbox: Option<Outbox>,
+    /// Whether the socket's registration says that the vault recognises repeats. A poll says so itself.
+    pub deduplicates: bool,
 }
 
 impl Session {
@@ -185,6 +197,8 @@ pub struct VaultState {
     draining_sessions: SmallVec<[u64; 1]>,
     /// The epoch that the presence owners have been told.
     epoch: Epoch,
+    /// When the last session here was opened.
+    opened_at: Millis,
     /// When a socket registered here last sent anything.
     last_activity: Millis,
     /// Reconnect grace: the last session here has closed, and requests wait here until then.
@@ -210,6 +224,8 @@ pub struct VaultState {
     /// Timers requested by [`Effect::SetTimer`] that have not fired yet.
     timers: u32,
     records: records::Records,
+    /// No request has both a record and a tombstone.
+    tombstones: records::Records,
     open: usize,
     /// No open record expires before this time, by the wall clock.
     next_expiry: Millis,
@@ -229,6 +245,7 @@ impl VaultState {
             sessions: Vec::new(),
             draining_sessions: SmallVec::new(),
             epoch: Epoch::default(),
+            opened_at: Millis::default(),
             last_activity: Millis::default(),
             waiting_until: None,
             pending_handovers: 0,
@@ -243,6 +260,7 @@ impl VaultState {
             retry_answers_at: None,
             timers: 0,
             records: records::Records::default(),
+            tombstones: records::Records::default(),
             open: 0,
             next_expiry: Millis(u64::MAX),
             last_order: 0,
@@ -279,6 +297,10 @@ impl VaultState {
     }
 
     fn insert(&mut self, mut record: Record, context: &mut Context<'_>) {
+        if let Some(tombstone) = self.remove_tombstone(&record.request, record.id, context) {
+            record.tickets.merge(&tombstone.tickets);
+            record.repeater = Some(tombstone.submitter);
+        }
         if record.order == 0 {
             self.last_order = (context.now.0 << 16).max(self.last_order + 1);
             record.order = self.last_order;
@@ -293,7 +315,7 @@ impl VaultState {
             context.metrics.vault.pending.inc();
             context.metrics.vault.undelivered.inc();
         }
-        if self.records.named(&record.request).next().is_none() {
+        if !self.has_request(&record.request) {
             context.effects.push(Effect::IndexRequest(record.request.clone()));
         }
         self.records.insert(Box::new(record));
@@ -301,7 +323,7 @@ impl VaultState {
 
     fn remove(&mut self, request: &RequestId, id: RecordId, context: &mut Context<'_>) -> Option<Box<Record>> {
         let record = self.records.remove(request, id)?;
-        if self.records.named(request).next().is_none() {
+        if !self.has_request(request) {
             context.effects.push(Effect::UnindexRequest(request.clone()));
         }
         let weight = record.weight();
@@ -318,8 +340,13 @@ impl VaultState {
         Some(record)
     }
 
+    /// Whether a record or a tombstone has this request id.
+    fn has_request(&self, request: &RequestId) -> bool {
+        self.records.named(request).chain(self.tombstones.named(request)).next().is_some()
+    }
+
     pub fn has_records(&self) -> bool {
-        !self.records.is_empty()
+        !self.records.is_empty() || !self.tombstones.is_empty()
     }
 
     /// Whether this state may be dropped: the vault is not at home here, and nothing is kept for it. `now` is from the
@@ -327,6 +354,6 @@ impl VaultState {
     pub fn is_idle(&self, now: Millis) -> bool {
         /// How long an unused route is remembered.
         const ROUTE_TTL: Duration = Duration::from_secs(60);
-        !self.is_home() && !self.is_suspended() && self.records.is_empty() && now >= self.last_used.plus(ROUTE_TTL)
+        !self.is_home() && !self.is_suspended() && !self.has_records() && now >= self.last_used.plus(ROUTE_TTL)
     }
 }

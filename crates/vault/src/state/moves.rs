@@ -19,6 +19,9 @@ use super::{Context, Rank, Route, Session, VaultState};
 /// without notice.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
+/// How long the requests of a vault that has moved here from another cluster may take to follow it.
+const FOLLOW_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// A node's knowledge of the vault's sessions in other clusters.
 #[derive(Debug, Default)]
 pub(super) struct Moves {
@@ -53,6 +56,7 @@ impl VaultState {
         self.moves.followed = Some((cluster.clone(), rank));
         (self.lost_until, self.federation_lookup.found_at) = (None, context.monotonic);
         if !self.is_home() {
+            self.send_tombstones(&there, context);
             self.route = Route::At(there, FEDERATION_RANK);
             return self.route_requests(context);
         }
@@ -67,6 +71,12 @@ impl VaultState {
         self.moves.followed.take_if(|(followed, _)| followed == cluster);
         self.moves.check_at = context.monotonic;
         self.check_suspended(context);
+    }
+
+    /// Whether the vault has only just registered, so that its requests may still be on their way from another cluster.
+    pub fn expects_requests(&self, context: &Context<'_>) -> bool {
+        let is_new = !self.sessions.is_empty() && context.monotonic < self.opened_at.plus(FOLLOW_TIMEOUT);
+        is_new && context.topology.is_federated()
     }
 
     /// Whether the sessions here get no requests, because another cluster has a newer one.

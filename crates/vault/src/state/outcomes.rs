@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
-use crate::frames;
+use crate::frames::{self, ReceivedRecord};
 use crate::limit::VaultLimit;
 use crate::record::{Location, Origin, Record, Submitter};
 use crate::refusal::Refusal;
 use crate::span;
+use crate::tickets::Tickets;
 use waystation_cluster::proto::{self, frame::Body, refused::Reason};
 use waystation_cluster::remote::Remote;
 use waystation_domain::clock::Millis;
@@ -44,6 +45,8 @@ pub enum AnswerVerdict {
 pub enum Polled {
     /// The agent has no such request.
     Unknown,
+    /// The request has ended without an answer, and its vault may have got it.
+    Lost,
     /// The request has no answer yet.
     Pending,
     /// The frame with the vault's answer.
@@ -54,7 +57,10 @@ impl Polled {
     /// Returns the result that says more. Of two answers, this one stands.
     #[must_use]
     pub fn or(self, other: Self) -> Self {
-        if matches!(self, Self::Answered(_)) || other == Self::Unknown { self } else { other }
+        match (&self, &other) {
+            (Self::Answered(_), _) | (_, Self::Unknown) | (Self::Pending, Self::Lost) => self,
+            _ => other,
+        }
     }
 }
 
@@ -89,28 +95,44 @@ impl VaultState {
     pub fn handle_refused(&mut self, from: &Remote, refused: &proto::Refused, context: &mut Context<'_>) {
         let request = RequestId::from(refused.request_id.as_str());
         let Some(id) = frames::id_from(refused.record_id.as_ref()) else { return };
+        let tickets = Tickets::decode(refused.tickets.as_ref());
+        self.refute_tombstone(&request, id, &tickets, context);
         let Some(record) = self.records.get_mut(&request, id) else { return };
         if let Remote::Cluster(from) = from {
             record.sent_to_clusters.retain(|cluster| cluster != from);
         }
-        if !record.is_open() || !record.is_located_at(from) {
+        if !record.is_open() {
             return;
         }
+        let mut merged = record.tickets.clone();
+        merged.merge(&tickets);
         let refusal = match refused.reason() {
             Reason::RateLimited => {
-                Refusal::VaultLimit(self.vault.clone(), Duration::from_millis(refused.retry_after_ms))
+                Some(Refusal::VaultLimit(self.vault.clone(), Duration::from_millis(refused.retry_after_ms)))
             }
-            Reason::Full if refused.retry_after_ms > 0 => Refusal::Unavailable,
-            Reason::Full => Refusal::Full,
-            Reason::Expired => Refusal::Expired,
+            Reason::Full if refused.retry_after_ms > 0 => Some(Refusal::Unavailable),
+            Reason::Full => Some(Refusal::Full),
+            Reason::Expired => Some(Refusal::Expired),
             // This cluster or a third one may have a vault that a federated cluster does not have.
-            Reason::NotConnected if matches!(from, Remote::Cluster(_)) => {
-                return self.not_here(from, &request, id, context);
-            }
-            Reason::NotConnected => Refusal::NotConnected(self.vault.clone()),
-            Reason::NotHere | Reason::Unspecified => return self.not_here(from, &request, id, context),
+            Reason::NotConnected => matches!(from, Remote::Node(_)).then(|| Refusal::NotConnected(self.vault.clone())),
+            // The ticket that the other node has missed may be here.
+            Reason::Lost => merged.may_be_used().then_some(Refusal::Lost),
+            Reason::NotHere | Reason::Unspecified => None,
         };
-        self.give_up(&request, id, &refusal, context);
+        // A node that has ended the request with its tickets in hand has the last word, wherever the vault is now.
+        let had_tickets = record.tickets.may_be_used() && !merged.may_be_used() && !merged.is_repeatable();
+        match (refusal, record.is_located_at(from)) {
+            (None, false) => self.handle_tickets(from, &request, id, &tickets, context),
+            (None, true) => {
+                record.tickets = merged;
+                self.not_here(from, &request, id, context);
+            }
+            (Some(refusal), is_there) if is_there || had_tickets => {
+                record.tickets = merged;
+                self.give_up(&request, id, &refusal, context);
+            }
+            (Some(_), _) => {}
+        }
     }
 
     /// The vault answers a request. If several requests have that id, the one delivered first is meant.
@@ -126,6 +148,12 @@ impl VaultState {
         // If none was delivered here, the answer is to a delivery from another node.
         let meant =
             self.first_delivered(request).or_else(|| open().min_by_key(|r| (r.location == Location::Unknown, r.order)));
+        if meant.is_none()
+            && let Some(&Record { id, .. }) = self.tombstones.named(request).min_by_key(|r| r.expires)
+        {
+            self.answer_tombstone(request, id, answer, context);
+            return AnswerVerdict::Stray;
+        }
         match (meant, &self.route) {
             (Some(Record { location: Location::Remote(at), .. }), _) | (None, Route::At(at, _)) => match at {
                 Remote::Node(node) => AnswerVerdict::Elsewhere(node.clone()),
@@ -175,17 +203,13 @@ impl VaultState {
         self.store_answer(request, id, answer, context);
     }
 
-    /// The address that submitted `request` and got the token that `requester` presents, if any.
-    pub fn submitted_with_token(&self, request: &RequestId, requester: &Submitter) -> Option<std::net::IpAddr> {
-        let token = requester.token?;
-        self.records.named(request).find(|r| r.submitter.token == Some(token)).map(|r| r.submitter.address)
-    }
-
     /// Serves an agent's poll for a request that `requester` submitted.
     pub fn poll(&self, request: &RequestId, requester: &Submitter, now: Millis) -> Polled {
-        let mine = |record: &&Record| record.submitter.authorizes(requester) && record.expires > now;
+        let mine = |record: &&Record| record.authorizes(requester) && record.expires > now;
         let found = self.records.named(request).filter(mine).min_by_key(|record| record.order);
-        found.map_or(Polled::Unknown, |record| record.answer.clone().map_or(Polled::Pending, Polled::Answered))
+        let lost =
+            if self.tombstones.named(request).any(|record| mine(&record)) { Polled::Lost } else { Polled::Unknown };
+        found.map_or(lost, |record| record.answer.clone().map_or(Polled::Pending, Polled::Answered))
     }
 
     pub fn is_known(&self, request: &RequestId, id: RecordId) -> bool {
@@ -205,7 +229,9 @@ impl VaultState {
         answer: Utf8Bytes,
         context: &mut Context<'_>,
     ) {
-        let Some(record) = self.records.get_mut(request, id).filter(|record| record.is_open()) else { return };
+        let Some(record) = self.records.get_mut(request, id).filter(|record| record.is_open()) else {
+            return self.answer_tombstone(request, id, answer, context);
+        };
         let before = record.weight();
         context.usage.remove_open(record);
         record.frame = Utf8Bytes::default();
@@ -262,29 +288,37 @@ impl VaultState {
         }
     }
 
-    /// Ends a request without an answer, and tells its agent and the other nodes that have the request.
+    /// Ends a request without an answer, and tells its agent and the other nodes that have the request. If the vault
+    /// may have got a request to sign or write, the agent is told that instead of `refusal`, or it would ask anew.
     pub(super) fn give_up(&mut self, request: &RequestId, id: RecordId, refusal: &Refusal, context: &mut Context<'_>) {
         let Some(mut record) = self.remove(request, id, context) else { return };
-        span::end(&record.span, Err(refusal));
+        let is_lost = record.tickets.may_be_used() && *refusal != Refusal::Expired;
+        let told = if is_lost { &Refusal::Lost } else { refusal };
+        span::end(&record.span, Err(told));
         if let Origin::Local(waiter) = &mut record.origin {
-            context.metrics.vault.error(refusal.code());
+            context.metrics.vault.error(told.code());
             if *refusal == Refusal::Unavailable {
                 context.metrics.work.failed(Work::Requests, "the node that has the vault has not answered");
             }
-            waiter.refuse(request, refusal.clone(), context.now);
+            waiter.refuse(request, told.clone(), context.now);
         }
-        send_to_others(&record, context, |to| frames::refused(to, &self.vault, request, id, refusal));
+        send_refusals(&mut record, context, |to, tickets| {
+            frames::refused(to, &self.vault, request, id, refusal, tickets)
+        });
+        if is_lost {
+            self.add_tombstone(&record, context);
+        }
     }
 
+    /// Refuses a request that `node` has just sent, and returns its tickets.
     pub(super) fn refuse_to(
         &self,
         node: &Remote,
-        request: &RequestId,
-        id: RecordId,
+        received: &ReceivedRecord,
         refusal: &Refusal,
         context: &mut Context<'_>,
     ) {
-        let body = frames::refused(node, &self.vault, request, id, refusal);
+        let body = frames::refused(node, &self.vault, &received.request, received.id, refusal, &received.tickets);
         context.effects.push(Effect::SendFrame(node.clone(), body));
     }
 }
@@ -312,13 +346,31 @@ pub(super) fn outcome_send_failed(node: &Remote, mut outcome: Body, context: &mu
     if let Body::Refused(refused) = &mut outcome {
         // This node may have accepted the request by then, if it was sent again. `NotHere` ends nothing: the other node
         // looks the vault up, and sends the request again.
+        if !frames::may_reroute(refused.reason()) {
+            // Other nodes may have been shown the same tickets.
+            refused.tickets = Tickets::decode(refused.tickets.as_ref()).copy().encode();
+        }
         refused.set_reason(Reason::NotHere);
     }
     context.effects.push(Effect::RetryFrame(node.clone(), outcome));
 }
 
+/// Sends each of the record's origin and replicas a refusal. Only one node that may send the request on gets its
+/// tickets. Nodes at which the refusal ends the request are all shown them, as proof that it was not delivered.
+pub(super) fn send_refusals(record: &mut Record, context: &mut Context<'_>, body: impl Fn(&Remote, &Tickets) -> Body) {
+    let mut tickets = record.tickets.take();
+    send_to_others(record, context, |node| {
+        let body = body(node, &tickets);
+        let is_final = matches!(&body, Body::Refused(refused) if !frames::may_reroute(refused.reason()));
+        if !is_final || matches!(node, Remote::Caller(_)) {
+            tickets = tickets.copy();
+        }
+        body
+    });
+}
+
 /// Sends each of the record's origin and replicas a frame.
-pub(super) fn send_to_others(record: &Record, context: &mut Context<'_>, body: impl Fn(&Remote) -> Body) {
+fn send_to_others(record: &Record, context: &mut Context<'_>, mut body: impl FnMut(&Remote) -> Body) {
     let origin = if let Origin::Remote(node) = &record.origin { Some(node) } else { None };
     for node in origin.into_iter().chain(&record.replicas) {
         context.effects.push(Effect::SendFrame(node.clone(), body(node)));

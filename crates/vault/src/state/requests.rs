@@ -7,14 +7,15 @@ use crate::frames::{self, ReceivedRecord};
 use crate::record::{Location, NewRequest, Origin, Record, Submitter};
 use crate::refusal::{Limit, Refusal};
 use crate::span;
+use crate::tickets::Tickets;
 use crate::waiter::{Outcome, Waiter};
 use waystation_cluster::remote::Remote;
 use waystation_domain::ids::RequestId;
 use waystation_domain::principal::Liveness;
 use waystation_wire::dcp::envelope::RecordId;
 
-use super::outcomes::{accept, send_to_others};
-use super::{Context, Effect, Route, VaultState};
+use super::outcomes::{accept, send_refusals};
+use super::{Context, Effect, Route, Session, VaultState};
 
 /// How often a vault's socket is checked for room while a backlog waits for it.
 const BACKLOG_INTERVAL: Duration = Duration::from_millis(20);
@@ -28,6 +29,9 @@ impl VaultState {
         match self.records.get_mut(&request, id) {
             Some(known) if known.expires > context.now => {
                 known.from_federation = false;
+                if !known.authorizes(&new.submitter) {
+                    known.repeater = Some(new.submitter);
+                }
                 span::end(&new.span, Ok("repeat"));
                 return repeat(known, new.waiter, context);
             }
@@ -49,7 +53,7 @@ impl VaultState {
         let request = received.request.clone();
         let id = received.id;
         if received.expires <= context.now {
-            return self.refuse_to(from, &request, id, &Refusal::Expired, context);
+            return self.refuse_to(from, &received, &Refusal::Expired, context);
         }
         if let Some(answer) = received.answer.clone() {
             return match self.records.get(&request, id) {
@@ -59,7 +63,10 @@ impl VaultState {
         }
         if received.is_replica {
             match self.records.get_mut(&request, id) {
-                Some(known) => known.from_federation &= received.from_federation,
+                Some(known) => {
+                    known.from_federation &= received.from_federation;
+                    self.handle_tickets(from, &request, id, &received.tickets, context);
+                }
                 None => self.store_replica(from, received, context),
             }
             return;
@@ -90,7 +97,8 @@ impl VaultState {
                 }
             }
             _ if !self.is_home() => {
-                context.effects.push(Effect::SendFrame(from.clone(), frames::not_here(&self.vault, &request, id)));
+                let body = frames::not_here(&self.vault, &request, id, &received.tickets);
+                context.effects.push(Effect::SendFrame(from.clone(), body));
                 if self.records.get(&request, id).is_some_and(|known| known.is_located_at(from)) {
                     // Each node took the other for the vault's home, and neither is.
                     self.not_here(from, &request, id, context);
@@ -98,7 +106,7 @@ impl VaultState {
             }
             Some(_) => self.deliver_again(received, context),
             None if !received.accepted && self.has_no_room(&received.submitter, received.frame.len(), context) => {
-                self.refuse_to(from, &request, id, &Refusal::Full, context);
+                self.refuse_to(from, &received, &Refusal::Full, context);
             }
             None => {
                 self.insert(new_record(received, context), context);
@@ -153,13 +161,14 @@ impl VaultState {
         if let Remote::Cluster(cluster) = &node {
             record.add_cluster(cluster);
         }
-        context.effects.push(Effect::SendFrame(node, frames::deliver(&self.vault, record)));
+        let tickets = record.tickets.take();
+        context.effects.push(Effect::SendFrame(node, frames::deliver(&self.vault, record, &tickets)));
     }
 
     /// Removes a request, and tells its origin and its replicas to look for the vault elsewhere.
     pub(super) fn return_to_origin(&mut self, request: &RequestId, id: RecordId, context: &mut Context<'_>) {
-        if let Some(record) = self.remove(request, id, context) {
-            send_to_others(&record, context, |_| frames::not_here(&self.vault, request, id));
+        if let Some(mut record) = self.remove(request, id, context) {
+            send_refusals(&mut record, context, |_, tickets| frames::not_here(&self.vault, request, id, tickets));
         }
     }
 
@@ -186,7 +195,13 @@ impl VaultState {
             }
             context.effects.push(Effect::NotifyPhones(request.clone(), record.expires));
             if let Origin::Remote(node) = &record.origin {
-                let body = frames::accepted(&self.vault, request, id, taken.ok());
+                // While the vault is away, the tickets wait at the agent's socket, which cannot outlive its node
+                // anyway. The request then survives the death of this node. The origin sends them to where the vault
+                // registers.
+                let has_socket = matches!(node, Remote::Node(_)) && record.submitter.token.is_none();
+                let is_away = self.waiting_until.is_some();
+                let tickets = if has_socket && is_away { record.tickets.take() } else { Tickets::default() };
+                let body = frames::accepted_with(&self.vault, request, id, taken.ok(), &tickets);
                 context.effects.push(Effect::SendFrame(node.clone(), body));
                 record.accepted = true;
             } else {
@@ -205,16 +220,21 @@ impl VaultState {
         if self.pending_handovers > 0 || self.backlog {
             return;
         }
-        let mut active = self.sessions.iter().rev().filter(|session| !self.draining_sessions.contains(&session.number));
-        let newest = active.find_map(|session| Some((session.number, session.outbox.as_ref()?)));
+        let is_active =
+            |session: &Session| session.outbox.is_some() && !self.draining_sessions.contains(&session.number);
+        let Some(newest) = self.sessions.iter().rposition(is_active) else { return };
+        let Session { number, deduplicates, .. } = self.sessions[newest];
+        if self.withhold(request, id, deduplicates, context) {
+            return;
+        }
         let fresh = self.records.get_mut(request, id).filter(|record| record.expires > context.now);
-        let (Some(record), Some((number, outbox))) = (fresh, newest) else { return };
+        let (Some(record), Some(outbox)) = (fresh, &self.sessions[newest].outbox) else { return };
         if !outbox.has_room(record.frame.len()) {
             self.backlog = true;
             return self.set_timer(BACKLOG_INTERVAL, context);
         }
         if outbox.text(record.frame.clone()).is_ok() {
-            mark_delivered(record, number, &mut self.deliveries, context);
+            mark_delivered(record, number, deduplicates, &mut self.deliveries, context);
         }
     }
 
@@ -234,7 +254,8 @@ impl VaultState {
             let body = frames::accepted(&self.vault, &request, id, None);
             context.effects.push(Effect::SendFrame(received.origin, body));
         }
-        if !matches!(record.location, Location::Local(_)) {
+        let has_gained = record.tickets.merge(&received.tickets);
+        if !matches!(record.location, Location::Local(_)) || (has_gained && record.location == Location::Local(None)) {
             self.admit(&request, id, context);
         }
     }
@@ -260,7 +281,19 @@ impl VaultState {
 }
 
 /// Notes that the session of that number has got the request, and counts that among the vault's `deliveries`.
-pub(super) fn mark_delivered(record: &mut Record, session: u64, deliveries: &mut u64, context: &Context<'_>) {
+pub(super) fn mark_delivered(
+    record: &mut Record,
+    session: u64,
+    deduplicates: bool,
+    deliveries: &mut u64,
+    context: &mut Context<'_>,
+) {
+    record.tickets = record.tickets.copy();
+    record.withheld_until = None;
+    let is_elsewhere = matches!(record.origin, Origin::Remote(Remote::Node(_))) || !record.replicas.is_empty();
+    if record.tickets.may_be_used() && !deduplicates && !is_elsewhere && !context.topology.is_alone() {
+        context.effects.push(Effect::ShareTombstone(record.request.clone(), record.id));
+    }
     if record.deliveries == 0 {
         context.metrics.vault.undelivered.dec();
     } else {
@@ -272,7 +305,7 @@ pub(super) fn mark_delivered(record: &mut Record, session: u64, deliveries: &mut
     record.last_delivery = *deliveries;
 }
 
-/// Handles a repeat: the same submitter has sent the same request again.
+/// Handles a repeat: an agent has sent the same request again.
 fn repeat(known: &mut Record, mut waiter: Waiter, context: &Context<'_>) {
     if let Some(answer) = &known.answer {
         waiter.answer(answer);
@@ -307,6 +340,7 @@ pub(super) fn new_record(received: ReceivedRecord, context: &Context<'_>) -> Rec
         frame: received.frame,
         expires: received.expires,
         submitter: received.submitter,
+        tickets: received.tickets,
         waiter: Waiter::Nobody,
         span: span::delivery(&received.traceparent),
     };

@@ -9,6 +9,7 @@ use std::time::Duration;
 use crate::frames;
 use crate::record::{Location, Origin, Record};
 use crate::refusal::Refusal;
+use crate::tickets::Tickets;
 use crate::waiter::Waiter;
 use waystation_cluster::proto;
 use waystation_cluster::remote::Remote;
@@ -83,6 +84,10 @@ impl VaultState {
         };
         match result {
             LookupResult::At(node, liveness, epoch) => {
+                if self.epoch != Epoch::default() {
+                    // The vault has been here, and may have left for an older socket, which asks for no handover.
+                    self.send_tombstones(&node, context);
+                }
                 self.lost_until = None;
                 self.route = Route::At(node, (liveness, epoch));
                 self.route_requests(context);
@@ -185,6 +190,7 @@ impl VaultState {
             proto::frame::Body::Deliver(deliver) if !deliver.guard && deliver.answer.is_empty() => {
                 let request = RequestId::from(deliver.request_id.as_str());
                 if let Some(id) = frames::id_from(deliver.record_id.as_ref()) {
+                    self.handle_tickets(node, &request, id, &Tickets::decode(deliver.tickets.as_ref()), context);
                     self.request_send_failed(node, &request, id, context);
                 }
             }
@@ -235,6 +241,7 @@ impl VaultState {
         self.retry_answers(context);
         self.end_handover_wait(context);
         self.flush_backlog(context);
+        self.end_withheld(context);
         self.check_suspended(context);
         if let Some(until) = self.waiting_until.filter(|_| self.sessions.is_empty()) {
             if until <= context.monotonic {

@@ -27,6 +27,7 @@ impl VaultState {
     pub fn handle_session_opened(&mut self, session: Session, context: &mut Context<'_>) {
         self.last_used = context.monotonic;
         self.last_activity = context.monotonic;
+        self.opened_at = context.monotonic;
         self.sessions.append(&mut self.moves.suspended);
         self.sessions.retain(|known| known.number != session.number);
         // Probe the older sockets: they may be dead without having closed. If so, their requests go to the new session.
@@ -130,10 +131,11 @@ impl VaultState {
     }
 
     /// Fetches undelivered requests for a vault that polls. With `again`, those that it has fetched and not answered
-    /// count as undelivered, because the last response was lost.
+    /// count as undelivered, because the last response was lost. The vault `deduplicates` if it recognises repeats.
     pub fn handle_fetch(
         &mut self,
         again: bool,
+        deduplicates: bool,
         limit: usize,
         context: &mut Context<'_>,
     ) -> Vec<(RequestId, Utf8Bytes)> {
@@ -154,13 +156,15 @@ impl VaultState {
         let wanted = |r: &Record| r.expires > context.now && r.location == Location::Local(None);
         let mut fetched = Vec::new();
         let mut bytes = 0;
-        for (request, id) in self.open_requests(wanted).into_iter().take(limit) {
-            if bytes >= MAX_FETCH_BYTES {
+        for (request, id) in self.open_requests(wanted) {
+            if bytes >= MAX_FETCH_BYTES || fetched.len() >= limit {
                 break;
             }
-            if let Some(record) = self.records.get_mut(&request, id) {
+            if !self.withhold(&request, id, deduplicates, context)
+                && let Some(record) = self.records.get_mut(&request, id)
+            {
                 bytes += record.frame.len();
-                mark_delivered(record, number, &mut self.deliveries, context);
+                mark_delivered(record, number, deduplicates, &mut self.deliveries, context);
                 fetched.push((request, record.frame.clone()));
             }
         }

@@ -24,7 +24,11 @@ impl VaultState {
                 {
                     context.effects.push(Effect::RecordTimeout(cluster.clone()));
                 }
-                self.give_up(&request, id, &Refusal::Expired, context);
+                // A request that is with its vault, as far as this node knows, has only gone unanswered.
+                let is_lost = self.records.get(&request, id).is_some_and(|record| {
+                    record.tickets.may_be_used() && matches!(record.location, Location::Unknown | Location::Local(None))
+                });
+                self.give_up(&request, id, if is_lost { &Refusal::Lost } else { &Refusal::Expired }, context);
             }
             let open = self.records.iter().filter(|record| record.is_open());
             self.next_expiry = open.map(|record| record.expires).min().unwrap_or(Millis(u64::MAX));
@@ -32,9 +36,14 @@ impl VaultState {
     }
 
     /// Removes a kept answer. Does nothing if the request has been submitted again under the same id and is still open.
+    /// A request to sign or write leaves a tombstone until it expires.
     pub fn forget(&mut self, request: &RequestId, id: RecordId, context: &mut Context<'_>) {
-        if self.kept_answer(request, id).is_some() {
-            self.remove(request, id, context);
+        if self.kept_answer(request, id).is_some()
+            && let Some(record) = self.remove(request, id, context)
+            && !record.tickets.is_repeatable()
+            && record.expires > context.now
+        {
+            self.add_tombstone(&record, context);
         }
     }
 

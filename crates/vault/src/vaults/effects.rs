@@ -11,7 +11,7 @@ use waystation_domain::clock::Millis;
 use waystation_domain::principal::Principal;
 use waystation_platform::time;
 
-use super::{KeptAnswer, SharedState, Vaults};
+use super::{Kept, SharedState, Vaults};
 
 /// Most frames that are kept for a retry, of a few hundred bytes each. The links have counted them as dropped.
 const MAX_UNSENT: usize = 65_536;
@@ -115,7 +115,15 @@ impl Vaults {
                 if !std::mem::replace(&mut state.lists_answers, true) {
                     context.cluster.index.insert_now(Topic::Answers, Principal::vault(state.vault().as_str()).hash());
                 }
-                self.kept_answers.lock().push_back(KeptAnswer { state: shared.clone(), request, id, expires });
+                self.kept_answers.lock().push_back(Kept { state: shared.clone(), request, id, expires });
+            }
+            Effect::KeepTombstone(request, id, expires) => {
+                self.tombstones.lock().push_back(Kept { state: shared.clone(), request, id, expires });
+            }
+            Effect::ShareTombstone(request, id) => {
+                if let Some(replica) = context.replica_for(&request) {
+                    state.send_tombstone(&request, id, replica, call);
+                }
             }
         }
     }

@@ -2,7 +2,6 @@
 
 use std::borrow::Cow;
 use std::fmt;
-use std::net::IpAddr;
 
 use aws_lc_rs::digest;
 use memchr::memchr2;
@@ -20,8 +19,11 @@ pub struct Envelope<'a> {
     pub vault_id: Cow<'a, str>,
     /// The request id, which the agent chose.
     pub request_id: Cow<'a, str>,
-    /// The expiry time; at most [`REQUEST_TTL`] after the request's arrival.
+    /// The expiry time. A repeatable request ends at most [`REQUEST_TTL`] after its arrival. Another is remembered for
+    /// as long as a retry of it would be accepted.
     pub expires: Millis,
+    /// Whether the request only asks for information, so that it does no harm if the vault gets it twice.
+    pub is_repeatable: bool,
 }
 
 /// Reasons to reject an envelope. `Display` gives the message of the error frame.
@@ -110,12 +112,13 @@ impl<'a> Unchecked<'a> {
         }
         let vault_id = id("vault_id", self.vault_id)?;
         let request_id = id("request_id", self.request_id)?;
-        match self.action_type {
+        let is_repeatable = match self.action_type {
             Member::Falsy => return Err(EnvelopeError::Missing("action_type")),
-            Member::Text(action) if matches!(&*action, "sign" | "read" | "write" | "budget") => {}
+            Member::Text(action) if matches!(&*action, "read" | "budget") => true,
+            Member::Text(action) if matches!(&*action, "sign" | "write") => false,
             Member::Text(action) => return Err(EnvelopeError::Action(shorten(&action))),
             Member::Other => return Err(EnvelopeError::NotText("action_type")),
-        }
+        };
         match self.encrypted_payload {
             Member::Falsy => return Err(EnvelopeError::Missing("encrypted_payload")),
             Member::Other => return Err(EnvelopeError::NotText("encrypted_payload")),
@@ -132,7 +135,8 @@ impl<'a> Unchecked<'a> {
         if expires > now.plus(REQUEST_TTL + REQUEST_TTL_MARGIN) {
             return Err(EnvelopeError::TtlTooLong(expires.0 - now.0));
         }
-        Ok(Envelope { vault_id, request_id, expires: expires.min(now.plus(REQUEST_TTL)) })
+        let expires = if is_repeatable { expires.min(now.plus(REQUEST_TTL)) } else { expires };
+        Ok(Envelope { vault_id, request_id, expires, is_repeatable })
     }
 }
 
@@ -222,8 +226,8 @@ impl<'de: 'a, 'a> Deserialize<'de> for Member<'a> {
     }
 }
 
-/// Identifies a request and its repeats: 16 bytes of the SHA-256 of the sender's address and the request's JSON text
-/// without white space between its tokens.
+/// Identifies a request and its repeats: 16 bytes of the SHA-256 of the request's JSON text without white space between
+/// its tokens. The sender's address is left out, because it often changes just when an agent has to retry.
 ///
 /// Every node and every federated cluster must compute the same id, because they use it to name a request to one
 /// another, and a repeat may arrive at any of them.
@@ -231,24 +235,20 @@ impl<'de: 'a, 'a> Deserialize<'de> for Member<'a> {
 pub struct RecordId(pub [u8; 16]);
 
 impl RecordId {
-    /// Returns the id of the request `json` from `address`.
+    /// Returns the id of the request `json`.
     #[must_use]
-    pub fn of(json: &str, address: IpAddr) -> Self {
-        Self::hash(address, |hash| compact(json.as_bytes(), |part| hash.update(part)))
+    pub fn of(json: &str) -> Self {
+        Self::hash(|hash| compact(json.as_bytes(), |part| hash.update(part)))
     }
 
     /// The same for a request that is known to have no white space between its tokens.
     #[must_use]
-    pub fn of_compact(json: &str, address: IpAddr) -> Self {
-        Self::hash(address, |hash| hash.update(json.as_bytes()))
+    pub fn of_compact(json: &str) -> Self {
+        Self::hash(|hash| hash.update(json.as_bytes()))
     }
 
-    fn hash(address: IpAddr, add_request: impl FnOnce(&mut digest::Context)) -> Self {
+    fn hash(add_request: impl FnOnce(&mut digest::Context)) -> Self {
         let mut hash = digest::Context::new(&digest::SHA256);
-        match address {
-            IpAddr::V4(v4) => hash.update(&v4.octets()),
-            IpAddr::V6(v6) => hash.update(&v6.octets()),
-        }
         add_request(&mut hash);
         let mut id = [0; 16];
         id.copy_from_slice(&hash.finish().as_ref()[..16]);
@@ -313,10 +313,16 @@ mod tests {
     #[test]
     fn an_envelope_of_a_shipped_agent_passes_although_its_clock_is_ahead() {
         assert_eq!(check(&envelope(|_| {})), Ok(("vault_demo01".into(), "req_b1".into())));
-        let ahead = time::format(NOW.plus(REQUEST_TTL + REQUEST_TTL_MARGIN));
-        let json = envelope(|e| drop(e.insert("expires_at".into(), ahead.into())));
-        let checked = Unchecked::parse(json.as_bytes()).unwrap().check(NOW).unwrap();
-        assert_eq!(checked.expires, NOW.plus(REQUEST_TTL));
+        let ahead = NOW.plus(REQUEST_TTL + REQUEST_TTL_MARGIN);
+        for (action, is_repeatable) in [("sign", false), ("write", false), ("read", true), ("budget", true)] {
+            let json = envelope(|e| {
+                e.insert("expires_at".into(), time::format(ahead).into());
+                e.insert("action_type".into(), action.into());
+            });
+            let checked = Unchecked::parse(json.as_bytes()).unwrap().check(NOW).unwrap();
+            let expires = if is_repeatable { NOW.plus(REQUEST_TTL) } else { ahead };
+            assert_eq!((checked.expires, checked.is_repeatable), (expires, is_repeatable), "{action}");
+        }
     }
 
     #[test]
@@ -343,18 +349,16 @@ mod tests {
     }
 
     #[test]
-    fn a_repeat_has_the_same_envelope_and_sender() {
-        let id = |json: &str, last| RecordId::of(json, IpAddr::from([10, 0, 0, last]));
-        let plain = r#"{"a":"x y","b":[1,2]}"#;
-        assert_eq!(id(plain, 1), id("{ \"a\" : \"x y\",\n\t\"b\":[1, 2] }\r\n", 1));
-        assert_ne!(id(plain, 1), id(plain, 2));
-        assert_ne!(id(plain, 1), id(r#"{"a":"xy","b":[1,2]}"#, 1));
-        assert_ne!(id(plain, 1), id(r#"{"a":"x y","b":[1,3]}"#, 1));
+    fn a_repeat_has_the_same_envelope() {
+        let plain = RecordId::of(r#"{"a":"x y","b":[1,2]}"#);
+        assert_eq!(plain, RecordId::of("{ \"a\" : \"x y\",\n\t\"b\":[1, 2] }\r\n"));
+        assert_ne!(plain, RecordId::of(r#"{"a":"xy","b":[1,2]}"#));
+        assert_ne!(plain, RecordId::of(r#"{"a":"x y","b":[1,3]}"#));
     }
 
-    /// Computes the id as all versions of the relay must.
-    fn older_id(json: &str, address: [u8; 4]) -> [u8; 16] {
-        let (mut kept, mut in_string, mut escaped) = (address.to_vec(), false, false);
+    /// Computes the id as all nodes must.
+    fn reference_id(json: &str) -> [u8; 16] {
+        let (mut kept, mut in_string, mut escaped) = (Vec::new(), false, false);
         for byte in json.bytes() {
             if in_string || !matches!(byte, b' ' | b'\n' | b'\r' | b'\t') {
                 kept.push(byte);
@@ -370,8 +374,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn nodes_of_other_versions_give_a_request_the_same_id(json in r#"[ \n\t{"\\:,a]{0,60}"#, address: [u8; 4]) {
-            prop_assert_eq!(RecordId::of(&json, address.into()).0, older_id(&json, address));
+        fn the_id_of_a_request_is_the_hash_of_its_compact_text(json in r#"[ \n\t{"\\:,a]{0,60}"#) {
+            prop_assert_eq!(RecordId::of(&json).0, reference_id(&json));
         }
 
         #[test]

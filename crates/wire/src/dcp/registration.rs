@@ -101,6 +101,8 @@ pub struct Verified {
     pub signed_at: Millis,
     /// The decoded nonce.
     pub nonce: Vec<u8>,
+    /// Whether the vault says that it recognises a request that it has got before. This is not signed.
+    pub deduplicates: bool,
 }
 
 /// A registration with all its fields, before anything is verified.
@@ -172,13 +174,14 @@ pub fn verify_proof(body: &[u8], vault_id: Option<&str>, now: Millis) -> Result<
     authentication.verify(&vault_id, now).map_err(|_| ProofRequired)
 }
 
-/// The four fields of a signature.
+/// The four fields of a signature, and the option that comes with them.
 #[derive(Debug, Clone)]
 struct Authentication<'a> {
     signing_public_key: Cow<'a, str>,
     timestamp: Cow<'a, str>,
     nonce: Cow<'a, str>,
     signature: Cow<'a, str>,
+    deduplicates: bool,
 }
 
 impl<'a> Authentication<'a> {
@@ -188,6 +191,7 @@ impl<'a> Authentication<'a> {
             timestamp: fields.text("timestamp")?,
             nonce: fields.text("nonce")?,
             signature: fields.text("signature")?,
+            deduplicates: fields.raw("deduplicates").is_some_and(|value| value.get() == "true"),
         })
     }
 
@@ -209,7 +213,7 @@ impl<'a> Authentication<'a> {
         if !signing_key.verify(&signed_bytes(vault_id, &self.timestamp, &nonce), &signature) {
             return Err(RegistrationError::InvalidSignature);
         }
-        Ok(Verified { vault_id: vault_id.into(), signing_key, signed_at, nonce })
+        Ok(Verified { vault_id: vault_id.into(), signing_key, signed_at, nonce, deduplicates: self.deduplicates })
     }
 }
 
@@ -262,8 +266,13 @@ mod tests {
         let public_key = "3p7bfXt9wbTTW2HC7OQ1Nz+DQ8hbeGdNrfx+FG+IK08=";
         let made = Registration::sign("vault_demo01", public_key, &key(), "2026-01-02T03:04:05.678Z", &nonce);
         assert_eq!(made, vector());
-        let expected =
-            Verified { vault_id: "vault_demo01".into(), signing_key: key().public_key(), signed_at: NOW, nonce };
+        let expected = Verified {
+            vault_id: "vault_demo01".into(),
+            signing_key: key().public_key(),
+            signed_at: NOW,
+            nonce,
+            deduplicates: false,
+        };
         assert_eq!(register(&made), Ok(expected.clone()));
         assert_eq!(verify_proof(made.to_string().as_bytes(), None, NOW), Ok(expected));
     }

@@ -99,7 +99,7 @@ impl StoredClaim {
         }
     }
 
-    /// Records the result of the claim. A later decision of the vault replaces an earlier one.
+    /// Records the result of the claim.
     pub fn end(&mut self, status: ClaimStatus, agent_id: Option<String>, now: Millis) {
         (self.status, self.agent_id, self.resolved_at) = (status, agent_id, Some(now.0));
     }

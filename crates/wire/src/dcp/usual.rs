@@ -79,8 +79,6 @@ fn string(text: &str) -> Option<(&str, &str)> {
 
 #[cfg(test)]
 mod tests {
-    use std::net::Ipv4Addr;
-
     use proptest::prelude::*;
     use proptest::sample::Index;
 
@@ -105,8 +103,7 @@ mod tests {
         if let Some(Request { payload, envelope }) = Request::parse(text) {
             assert_eq!(general("request").map(|payload| payload.get()), Some(payload), "{text}");
             assert_eq!(Unchecked::parse(payload.as_bytes()), Some(envelope), "{text}");
-            let address = Ipv4Addr::LOCALHOST.into();
-            assert_eq!(RecordId::of_compact(payload, address), RecordId::of(payload, address), "{text}");
+            assert_eq!(RecordId::of_compact(payload), RecordId::of(payload), "{text}");
             return true;
         }
         let Some(Response { payload, request_id }) = Response::parse(text) else { return false };

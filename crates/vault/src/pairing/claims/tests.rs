@@ -112,7 +112,7 @@ async fn only_the_vault_of_a_claim_decides_on_it() {
     }
     assert_eq!(decide(pairing, "claim_unknown", "deny", DEMO, NOW).await, "not_found");
     assert_eq!(decide(pairing, &id, "deny", DEMO, NOW).await, "denied");
-    assert_eq!(decide(pairing, &id, "approve", DEMO, NOW).await, "approved");
+    assert_eq!(decide(pairing, &id, "approve", DEMO, NOW).await, "denied", "the first decision stands");
 }
 
 #[tokio::test]

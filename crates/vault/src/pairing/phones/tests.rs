@@ -7,6 +7,9 @@ use waystation_crypto::ed25519::SigningKey;
 
 const ID: &str = "mob_0123456789abcdef";
 
+/// The key that owns `vault_demo01`.
+const SIGNING_KEY: &str = "6kpsY+KcUgq+9VB7Ey7F+ZVHdq6+vnuSQh7qaRRG0iw=";
+
 fn unsigned(id: &str) -> Map<String, Value> {
     let Value::Object(invite) = json!({
         "type": "dcp_agent_pairing",
@@ -33,7 +36,7 @@ fn approval(invite: &Value, vault: &str) -> Vec<u8> {
         "vault_id": vault,
         "agent_id": "agent_demo",
         "vault_hpke_public_key": "hpke",
-        "vault_signing_public_key": "ed25519",
+        "vault_signing_public_key": SIGNING_KEY,
         "approved_scopes": ["read:address"],
         "approved_budget": {"daily": 0.25, "currency": "SOL"},
     });
@@ -69,7 +72,7 @@ async fn an_invite_is_registered_fetched_approved_and_polled_on_different_nodes(
         "agent_id": "agent_demo",
         "vault_id": "vault_demo01",
         "vault_hpke_public_key": "hpke",
-        "vault_signing_public_key": "ed25519",
+        "vault_signing_public_key": SIGNING_KEY,
     });
     assert_eq!(parts(&approved), (200, expected));
     let expected = json!({
@@ -78,7 +81,7 @@ async fn an_invite_is_registered_fetched_approved_and_polled_on_different_nodes(
         "agent_id": "agent_demo",
         "vault_id": "vault_demo01",
         "vault_hpke_public_key": "hpke",
-        "vault_signing_public_key": "ed25519",
+        "vault_signing_public_key": SIGNING_KEY,
         "approved_scopes": ["read:address"],
         "approved_budget": {"daily": 0.25, "currency": "SOL"},
     });
@@ -109,9 +112,42 @@ async fn a_denial_and_its_reason_reach_the_agent() {
     assert_eq!(status(&fixture.pairing, NOW).await, expected);
     assert_eq!(fixture.pairing.stats(NOW).phones.denied, 1);
     let approved = fixture.pairing.approve_phone_pairing(ID, &approval(&invite(ID), "v"), NOW).await;
-    assert_eq!(approved.status, 200, "the later decision stands");
+    assert_eq!((approved.status, status(&fixture.pairing, NOW).await), (409, expected), "the first decision stands");
+}
+
+#[tokio::test]
+async fn an_approval_can_be_repeated_but_not_changed() {
+    let fixture = Fixture::new();
+    let approve = async |vault| fixture.another().approve_phone_pairing(ID, &approval(&invite(ID), vault), NOW).await;
+    assert_eq!([approve("first").await.status, approve("first").await.status], [200, 200]);
+    let decided = (409, json!({"success": false, "error": "Pairing is already decided"}));
+    assert_eq!(parts(&approve("second").await), decided);
+    assert_eq!(parts(&fixture.pairing.deny_phone_pairing(ID, b"{}", NOW).await), decided);
+    assert_eq!(status(&fixture.pairing, NOW).await["vault_id"], "first");
+}
+
+#[tokio::test]
+async fn a_node_that_has_not_seen_the_first_decision_does_not_replace_it() {
+    let fixture = Fixture::new();
+    register(&fixture.pairing, &invite(ID), NOW).await;
+    let read = async || fixture.pairing.phone_pairing(ID, NOW).await.unwrap().unwrap();
+    let (outdated, (mut denied, _)) = (read().await, read().await);
+    assert_eq!(fixture.another().approve_phone_pairing(ID, &approval(&invite(ID), "v"), NOW).await.status, 200);
+    denied.decide(ClaimStatus::Denied, NOW);
+    assert_eq!(fixture.pairing.settle(ID, &outdated, &denied, NOW).await.unwrap_err().status, 409);
     assert_eq!(status(&fixture.pairing, NOW).await["status"], "approved");
-    assert_eq!(status(&fixture.pairing, NOW).await.get("error"), None);
+}
+
+#[tokio::test]
+async fn an_approval_must_name_the_key_that_owns_its_vault() {
+    let pairing = Fixture::new().pairing;
+    let genuine = String::from_utf8(approval(&invite(ID), "vault_demo01")).unwrap();
+    for other in [base64::encode(&[8; 32]).as_str(), "no key"] {
+        let forged = genuine
+            .replace(&format!(r#"signing_public_key":"{SIGNING_KEY}"#), &format!(r#"signing_public_key":"{other}"#));
+        assert_eq!(pairing.approve_phone_pairing(ID, forged.as_bytes(), NOW).await.status, 403);
+    }
+    assert_eq!(pairing.approve_phone_pairing(ID, genuine.as_bytes(), NOW).await.status, 200);
 }
 
 #[tokio::test]

@@ -118,8 +118,13 @@ impl Node {
 }
 
 async fn register(pairing: &Pairing, token: &str) {
-    let proof =
-        Verified { vault_id: VAULT.into(), signing_key: key().public_key(), signed_at: time::now(), nonce: Vec::new() };
+    let proof = Verified {
+        vault_id: VAULT.into(),
+        signing_key: key().public_key(),
+        signed_at: time::now(),
+        nonce: Vec::new(),
+        deduplicates: false,
+    };
     let body = json!({"vault_id": VAULT, "token": token}).to_string();
     let token = Pairing::read_push_token(body.as_bytes()).unwrap();
     assert_eq!(pairing.register_push_token(&proof, &token, time::now()).await.status, 200);

@@ -19,7 +19,7 @@ use waystation_domain::ids::RequestId;
 use waystation_domain::principal::Liveness;
 use waystation_wire::dcp::envelope::RecordId;
 
-use super::support::{GRACE, Node, START, number_of};
+use super::support::{GRACE, Node, START, number_of, remote};
 use clients::{AgentSockets, VaultSockets};
 use federation::{Federation, REMOTE_OFFSET};
 use network::{Ask, Item};
@@ -76,6 +76,8 @@ pub struct Cluster {
     tasks: Vec<Task>,
     next_epoch: u64,
     next_socket: u64,
+    /// Whether the agents ask the vault to sign instead of to read.
+    pub signs: bool,
     pub vaults: VaultSockets,
     pub agents: AgentSockets,
     /// A log of all events, for the message of a failed test.
@@ -108,6 +110,7 @@ impl Cluster {
             tasks: Vec::new(),
             next_epoch: START.0 << 16,
             next_socket: 1,
+            signs: false,
             vaults: VaultSockets::default(),
             agents: AgentSockets::default(),
             log: Vec::new(),
@@ -181,7 +184,14 @@ impl Cluster {
             Effect::IndexRequest(request) => drop(host.indexed.insert(request.to_string())),
             Effect::UnindexRequest(request) => drop(host.indexed.remove(request.as_str())),
             Effect::NotifyPhones(..) => {}
-            Effect::KeepAnswer(request, id, until) => host.kept.push((until, request, id)),
+            Effect::KeepAnswer(request, id, until) | Effect::KeepTombstone(request, id, until) => {
+                host.kept.push((until, request, id));
+            }
+            Effect::ShareTombstone(request, id) => {
+                if let Some(other) = host.view.iter().find(|other| **other != at).map(|other| remote(*other)) {
+                    more.extend(host.node.call(|state, context| state.send_tombstone(&request, id, other, context)));
+                }
+            }
         }
     }
 
@@ -249,7 +259,7 @@ impl Cluster {
     fn found(&self, requester: usize, anew: bool) -> Option<(Epoch, Liveness, LookupResult)> {
         let host = self.hosts.get(&requester)?;
         let at = |number: usize, (epoch, liveness): (Epoch, Liveness)| {
-            (liveness, epoch, LookupResult::At(super::support::remote(number), liveness, epoch))
+            (liveness, epoch, LookupResult::At(remote(number), liveness, epoch))
         };
         let others = self.hosts.iter().filter(|(number, _)| **number != requester && host.view.contains(number));
         let holders = others.filter_map(|(number, other)| Some(at(*number, other.held?)));
@@ -287,6 +297,7 @@ impl Cluster {
                 self.call(at, VaultState::expire);
                 for (_, request, id) in over {
                     self.call(at, |state, context| state.forget(&request, id, context));
+                    self.call(at, |state, context| state.remove_tombstone(&request, id, context));
                 }
             }
         }
@@ -326,7 +337,7 @@ impl Cluster {
                 host.lost.push((dead, now));
             }
             self.log.push(format!("{} node {at} notices that node {dead} is dead", self.clock()));
-            self.call(at, |state, context| state.handle_node_lost(&super::support::remote(dead), context));
+            self.call(at, |state, context| state.handle_node_lost(&remote(dead), context));
             self.forget_asked(at, dead);
         }
     }

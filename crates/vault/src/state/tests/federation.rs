@@ -8,6 +8,7 @@ use crate::frames::{self, ReceivedRecord};
 use crate::record::{Origin, Submitter};
 use crate::refusal::Refusal;
 use crate::state::{Effect, LookupResult, VaultState};
+use crate::tickets::Tickets;
 use waystation_cluster::federation_api::{Caller, ClusterName};
 use waystation_cluster::proto::frame::Body;
 use waystation_cluster::proto::refused::Reason;
@@ -55,6 +56,7 @@ fn delivered(agent: &Agent, name: &str) -> ReceivedRecord {
         answer: None,
         expires: START.plus(TTL),
         submitter: Submitter { address: [0, 0, 0, 0].into(), token: None },
+        tickets: Tickets::default(),
         origin: remote(9),
         order: 1,
         traceparent: String::new(),
@@ -72,7 +74,10 @@ fn deliver(node: &mut Node, from: u64, name: &str) -> Vec<Effect> {
 }
 
 fn refused_by(node: &mut Node, agent: &Agent, by: &str, reason: Reason) -> Vec<Effect> {
-    let Body::Refused(mut refused) = frames::not_here(&VAULT.into(), &"r1".into(), agent.id("r1")) else { panic!() };
+    let Body::Refused(mut refused) = frames::not_here(&VAULT.into(), &"r1".into(), agent.id("r1"), &Tickets::default())
+    else {
+        panic!()
+    };
     refused.reason = reason.into();
     node.call(|state, context| state.handle_refused(&remote_cluster(by), &refused, context))
 }

@@ -167,7 +167,7 @@ fn a_vault_that_polls_fetches_each_request_once_or_again_if_it_asks() {
     assert_eq!(effects, [Effect::HoldPresence(Epoch(1), Liveness::Polling)]);
     submit(&mut node, &agent, &["r1", "r2", "r3"]);
     let mut fetch = |again, limit| {
-        let (fetched, _) = node.apply(|state, context| state.handle_fetch(again, limit, context));
+        let (fetched, _) = node.apply(|state, context| state.handle_fetch(again, false, limit, context));
         fetched.into_iter().map(|(request, _)| request.to_string()).collect::<Vec<_>>()
     };
     assert_eq!(fetch(false, 2), ["r1", "r2"]);
@@ -186,7 +186,7 @@ fn a_vault_that_polls_fetches_large_requests_in_parts() {
         large.frame = "x".repeat(600 << 10).into();
         node.submit(large);
     }
-    let mut fetch = || node.apply(|state, context| state.handle_fetch(false, 9, context)).0.len();
+    let mut fetch = || node.apply(|state, context| state.handle_fetch(false, false, 9, context)).0.len();
     assert_eq!([fetch(), fetch(), fetch()], [2, 1, 0]);
 }
 

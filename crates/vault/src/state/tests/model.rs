@@ -1,4 +1,5 @@
-//! Random runs of a cluster with faults: every accepted request must end with an answer or an error.
+//! Random runs of a cluster with faults: every accepted request must end with an answer or an error, and no request to
+//! sign may be repeated.
 
 use std::time::Duration;
 
@@ -293,8 +294,8 @@ proptest! {
 
     #[test]
     #[ignore = "slow"]
-    fn every_request_ends_exactly_once(nodes in 1usize..5, ops in prop::collection::vec(op(), 1..60)) {
-        ends_well(Cluster::new(nodes), &ops)?;
+    fn every_request_ends_exactly_once(nodes in 1usize..5, signs: bool, ops in prop::collection::vec(op(), 1..60)) {
+        ends_well(Cluster::new(nodes), signs, &ops)?;
     }
 
     #[test]
@@ -302,14 +303,16 @@ proptest! {
     fn every_request_ends_in_two_clusters(
         first in 1usize..3,
         second in 1usize..3,
+        signs: bool,
         ops in prop::collection::vec(federated_op(), 1..60),
     ) {
-        ends_well(Cluster::federated(first, second), &ops)?;
+        ends_well(Cluster::federated(first, second), signs, &ops)?;
     }
 }
 
 /// Asserts that every request has ended once faults are repaired and the vault has answered, and that no state is left.
-fn ends_well(mut cluster: Cluster, ops: &[Op]) -> Result<(), TestCaseError> {
+fn ends_well(mut cluster: Cluster, signs: bool, ops: &[Op]) -> Result<(), TestCaseError> {
+    cluster.signs = signs;
     for op in ops {
         cluster.perform_op(op);
     }

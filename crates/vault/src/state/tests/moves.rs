@@ -4,6 +4,7 @@ use super::pair::*;
 use super::support::*;
 use crate::frames;
 use crate::state::{Effect, HandoverReply, LookupResult, Rank, Session, VaultState};
+use crate::tickets::Tickets;
 use waystation_domain::clock::Epoch;
 use waystation_domain::principal::Liveness;
 
@@ -66,7 +67,7 @@ fn a_newer_poll_at_another_node_gets_no_requests_of_a_socket_and_hands_over_its_
     let effects = poller.call(|state, context| state.handle_higher_rank(&remote(1), live, context));
     carry(&mut [&mut poller, &mut pair.home], 0, effects);
     poller.call(VaultState::handle_handover_done);
-    assert!(poller.apply(|state, context| state.handle_fetch(true, 9, context)).0.is_empty());
+    assert!(poller.apply(|state, context| state.handle_fetch(true, false, 9, context)).0.is_empty());
     assert_eq!(pair.vault.received(), ["r1 from 10.0.0.1", "r3 from 10.0.0.2"]);
 }
 
@@ -155,7 +156,7 @@ fn a_request_that_waits_for_a_lookup_is_returned_when_the_vault_registers_at_its
     let effects = pair.submit("r1");
     pair.carry(0, effects);
     let (_, effects) = pair.home.registered_at(0, LIVE, 3);
-    let back = frames::not_here(&VAULT.into(), &"r1".into(), pair.agent.id("r1"));
+    let back = frames::not_here(&VAULT.into(), &"r1".into(), pair.agent.id("r1"), &Tickets::default());
     assert!(effects.contains(&Effect::SendFrame(remote(0), back)), "{effects:?}");
 }
 
@@ -177,9 +178,9 @@ fn a_poll_gets_nothing_before_it_is_known_that_the_socket_has_gone() {
     origin.submit(agent.request("r1"));
     let effects = origin.located(at(2, POLL.1.0));
     carry(&mut [&mut origin, &mut poller], 0, effects);
-    assert_eq!(poller.apply(|state, context| state.handle_fetch(true, 9, context)).0, []);
+    assert_eq!(poller.apply(|state, context| state.handle_fetch(true, false, 9, context)).0, []);
     poller.located(LookupResult::Absent);
-    assert_eq!(poller.apply(|state, context| state.handle_fetch(true, 9, context)).0.len(), 1);
+    assert_eq!(poller.apply(|state, context| state.handle_fetch(true, false, 9, context)).0.len(), 1);
 }
 
 #[test]

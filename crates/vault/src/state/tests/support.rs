@@ -17,6 +17,7 @@ use crate::record::{NewRequest, PollToken, Submitter};
 use crate::state::{
     AnswerVerdict, Bounds, Context, Effect, HandoverReply, LookupResult, Session, Topology, Usage, VaultState,
 };
+use crate::tickets::Tickets;
 use crate::waiter::{AgentSocket, PendingRequest, Waiter};
 use waystation_cluster::proto::frame::Body;
 use waystation_cluster::remote::Remote;
@@ -225,6 +226,7 @@ pub fn session(number: u64, epoch: u64, client: &Client) -> Session {
         epoch: Epoch(epoch),
         key: Bytes::from_static(b"key of the vault"),
         outbox: Some(client.outbox.clone()),
+        deduplicates: false,
     }
 }
 
@@ -268,6 +270,11 @@ impl Agent {
         request(name, self.submitter, Waiter::Socket(PendingRequest::new(&self.socket)))
     }
 
+    /// The same as a request to sign.
+    pub fn request_to_sign(&self, name: &str) -> NewRequest {
+        NewRequest { tickets: Tickets::issue(false), ..self.request(name) }
+    }
+
     /// The request of that name, over HTTP.
     pub fn request_by(&self, name: &str, waiter: Waiter) -> NewRequest {
         request(name, Submitter { token: Some(PollToken([7; 16])), ..self.submitter }, waiter)
@@ -275,7 +282,7 @@ impl Agent {
 
     /// The id of the record for the request of that name, if this agent sends it.
     pub fn id(&self, name: &str) -> RecordId {
-        RecordId::of(name, self.submitter.address)
+        RecordId::of(&format!("{name} from {}", self.submitter.address))
     }
 }
 
@@ -283,11 +290,12 @@ fn request(name: &str, submitter: Submitter, waiter: Waiter) -> NewRequest {
     // A name such as "r1#second" is another envelope with the request id "r1".
     let request = name.split('#').next().unwrap_or_default();
     NewRequest {
-        id: RecordId::of(name, submitter.address),
+        id: RecordId::of(&format!("{name} from {}", submitter.address)),
         request: RequestId::from(request),
         frame: format!("{name} from {}", submitter.address).into(),
         expires: START.plus(TTL),
         submitter,
+        tickets: Tickets::default(),
         waiter,
         span: tracing::Span::none(),
     }
@@ -318,7 +326,11 @@ pub fn handle_frame(from: &Remote, body: Body) -> impl FnOnce(&mut VaultState, &
         Body::Accepted(accepted) => {
             let (request, id) = named(&accepted.request_id, &accepted.record_id);
             state.handle_accepted(&request, id, accepted.remaining, context);
+            if let Some(tickets) = &accepted.tickets {
+                state.handle_tickets(from, &request, id, &Tickets::decode(Some(tickets)), context);
+            }
         }
+        Body::VaultTombstones(list) => state.handle_tombstones(&list, context),
         Body::Refused(refused) => state.handle_refused(from, &refused, context),
         Body::Answer(answer) => {
             let (request, id) = named(&answer.request_id, &answer.record_id);

@@ -132,6 +132,10 @@ impl Cluster {
                 let delivered = frames::record_from(*deliver, &caller).expect("well formed");
                 self.call(answers, |state, context| state.handle_federated_request(&caller, delivered, context));
             }
+            Body::VaultTombstones(list) => {
+                let Some((_, answers)) = self.federation.links.get(&from).copied() else { return };
+                self.call(answers, |state, context| state.handle_tombstones(&list, context));
+            }
             body => {
                 let (request, id) = match &body {
                     Body::Accepted(frame) => (&frame.request_id, &frame.record_id),

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::state::tests::cluster::Cluster;
 use crate::state::tests::support::{Agent, AgentFrame, TTL};
+use crate::tickets::Tickets;
 use waystation_domain::clock::Millis;
 
 use super::http::HttpRequest;
@@ -34,6 +35,8 @@ pub(super) struct Request {
     pub(super) socket: usize,
     pub(super) expires: Millis,
     pub(super) repeated: bool,
+    /// How often the agent has sent it, less how often the vault has got it.
+    pub(super) submissions: isize,
     /// The clusters in which the agent has sent the request.
     pub(super) clusters: BTreeSet<usize>,
 }
@@ -86,7 +89,14 @@ impl Cluster {
     /// Sends a request on the agent's newest socket.
     pub fn submit(&mut self, agent: u8) {
         let (socket, expires) = (self.socket_of(agent), self.now.plus(TTL));
-        self.agents.requests.push(Request { agent, socket, expires, repeated: false, clusters: BTreeSet::new() });
+        self.agents.requests.push(Request {
+            agent,
+            socket,
+            expires,
+            repeated: false,
+            submissions: 0,
+            clusters: BTreeSet::new(),
+        });
         self.send_request(socket, self.agents.requests.len() - 1);
     }
 
@@ -113,7 +123,8 @@ impl Cluster {
         let sender = &mut self.agents.sockets[socket];
         sender.waiting.insert(request);
         let mut new = sender.agent.request(&format!("r{request}"));
-        new.expires = expires;
+        (new.expires, new.tickets) = (expires, Tickets::issue(!self.signs));
+        self.agents.requests[request].submissions += 1;
         self.log.push(format!("{} agent socket {socket} at node {node} sends r{request}", self.clock()));
         self.call(node, |state, context| state.handle_request(new, context));
     }
@@ -173,6 +184,10 @@ impl Cluster {
                 self.vaults.sockets.iter().any(stayed) && !self.agents.requests[request].repeated
             }
             "RELAY_MESSAGE_EXPIRED" => self.agents.requests[request].expires > self.now,
+            "RELAY_OUTCOME_UNKNOWN" => {
+                let is_only = matches!(&self.vaults.sockets[..], [only] if stayed(only));
+                !self.signs || (self.has_never_broken() && is_only && !self.agents.requests[request].repeated)
+            }
             "RELAY_UNAVAILABLE" => self.has_never_broken(),
             _ => true,
         }

@@ -8,6 +8,7 @@ use crate::refusal::Refusal;
 use crate::state::Polled;
 use crate::state::tests::cluster::Cluster;
 use crate::state::tests::support::{Agent, TTL, remote};
+use crate::tickets::Tickets;
 use crate::waiter::{Outcome, Waiter};
 use waystation_domain::ids::RequestId;
 
@@ -33,10 +34,11 @@ impl Cluster {
             socket,
             expires,
             repeated: true,
+            submissions: 1,
             clusters: BTreeSet::from([self.federation.cluster_of(node)]),
         });
         let mut new = Agent::new(agent).request_by(&format!("r{request}"), Waiter::Http(sender));
-        new.expires = expires;
+        (new.expires, new.tickets) = (expires, Tickets::issue(!self.signs));
         self.agents.http.push(HttpRequest { request, node, receiver: Some(outcome), accepted: false });
         self.log.push(format!("{} agent {agent} posts r{request} at node {node}", self.clock()));
         self.call(node, |state, context| state.handle_request(new, context));

@@ -108,12 +108,17 @@ impl Cluster {
             let texts = match client {
                 Some(client) => client.received(),
                 None => {
-                    let fetched = self.call(*node, |state, context| state.handle_fetch(false, usize::MAX, context));
+                    let fetched =
+                        self.call(*node, |state, context| state.handle_fetch(false, false, usize::MAX, context));
                     fetched.unwrap_or_default().into_iter().map(|(_, text)| text.to_string()).collect()
                 }
             };
             for text in texts {
                 self.check_order(socket, &text);
+                // A retry is delivered if it meets no trace of the first submission. The relay itself repeats nothing.
+                let submissions = &mut self.agents.requests[number_in(&text)].submissions;
+                *submissions -= 1;
+                assert!(*submissions >= 0 || !self.signs, "asked again to sign {text}:\n{}", self.log_text());
                 let cluster = self.federation.cluster_of(self.vaults.sockets[socket].node);
                 self.vaults.unanswered.push((cluster, text));
             }
