@@ -4,6 +4,7 @@
 import pytest
 
 from tests.nemesis.checks.nodes import listed_in
+from tests.nemesis.checks.requests import RETRY_ELSEWHERE, TWICE
 from tests.nemesis.clients.dcp import REFUSED
 from tests.nemesis.histories import UNREAD, Cluster
 
@@ -129,6 +130,34 @@ def test_a_request_has_one_outcome_from_its_own_vault(history):
     history.note(2, "outcome", id="r1", said="stranger n2 r1")
     history.note(3, "outcome", id="r1", said="RELAY_TIMEOUT")
     history.expect("two outcomes of one request/calm", "request answered by a second key/calm")
+
+
+def ask(history, time, node, action="sign", deduplicates=False):
+    history.note(time, "asked", id="r1", name="vault", node=node, action=action, deduplicates=deduplicates)
+
+
+@pytest.mark.parametrize(
+    ("action", "deduplicates", "titles"),
+    [("sign", False, [TWICE]), ("write", False, [TWICE]), ("read", False, []), ("sign", True, [])],
+)
+def test_no_fault_excuses_asking_a_vault_twice_to_sign_or_write(history, action, deduplicates, titles):
+    history.fault("kill", 50, 70)
+    ask(history, 51, "n1", action, deduplicates)
+    history.expect()
+    ask(history, 55, "n2", action, deduplicates)
+    history.expect(*titles)
+
+
+def test_a_retry_may_reach_a_vault_again_only_once_in_a_fault_and_at_another_node(history):
+    ask(history, 51, "n1")
+    history.note(52, "retry", id="r1", node="n2")
+    ask(history, 53, "n2")
+    history.expect(f"{RETRY_ELSEWHERE}/calm")
+    history.fault("halves", 50, 70)
+    history.expect()
+    history.note(54, "retry", id="r1", node="n2")
+    ask(history, 55, "n2")
+    history.expect(TWICE)
 
 
 def test_a_healthy_node_serves_in_time_unless_another_fault_hits(history):

@@ -40,6 +40,8 @@ def report(events, tolerated=(), examples=2):
         for finding in findings[:-1][: examples - 1] + findings[-1:]:
             print("   ", finding.text)
     print(f"{library.summary(run)}\n{library_members.summary(run)}" if run.uses_library else _counts(run))
+    if not run.uses_library:
+        print(requests.summary(run))
     if run.is_federation and not run.uses_library:
         print(*erasures.summary(run), regions.summary(run), sep="\n")
     if run.has_two_databases and not run.uses_library:

@@ -1,13 +1,20 @@
-"""Every request has one outcome, and a vault that is connected answers it."""
+"""Every request has one outcome, a vault that is connected answers it, and none is asked twice to sign or write."""
+
+from collections import Counter
 
 from tests.nemesis.checks.run import Finding
 from tests.nemesis.history import group_by
 
 # A vault counts as connected during a request if its session outlasts the outcome by this much.
 MARGIN_SECONDS = 0.5
+REPEATABLE = ("read", "budget")
+TWICE = "vault asked twice to sign or write"
+RETRY_ELSEWHERE = "retry reached a vault at another node"
+RETRY_ABROAD = "retry reached a vault in another region"
 
 
 def check(run):
+    yield from _check_repeats(run)
     requests = {event["id"]: event for event in run.of["request"]}
     sessions = group_by("name", [event for event in run.of["vault-session"] if event["role"] == "owner"])
     for request_id, (outcome, *more) in group_by("id", run.of["outcome"]).items():
@@ -25,6 +32,37 @@ def check(run):
     for event in run.of["unanswered"]:
         request = requests[event["id"]]
         yield run.finding("request without outcome", request["t"], event["t"], _where(request))
+
+
+def summary(run):
+    """Says how often each kind of vault has got each kind of request."""
+    counts = Counter()
+    for first, *repeats in group_by("id", run.of["asked"]).values():
+        kind = first["deduplicates"], first["action"] in REPEATABLE
+        counts.update({(*kind, "all"): 1, (*kind, "again"): bool(repeats)})
+    unknown = sum(outcome["said"] == "RELAY_OUTCOME_UNKNOWN" for outcome in run.of["outcome"])
+    parts = [
+        f"vaults that {verb} got {counts[flag, False, 'again']} of {counts[flag, False, 'all']} signs and writes again,"
+        f" and {counts[flag, True, 'again']} of {counts[flag, True, 'all']} reads"
+        for flag, verb in ((True, "deduplicate"), (False, "do not"))
+    ]
+    return "; ".join([*parts, f"{len(run.of['retry'])} retries, {unknown} unknown outcomes"])
+
+
+def _check_repeats(run):
+    """The relay itself never repeats a request to sign or write. An agent's retry gets through only to a node that
+    could not learn of the first delivery."""
+    retries = group_by("id", run.of["retry"])
+    for request_id, (first, *repeats) in group_by("id", run.of["asked"]).items():
+        if first["action"] in REPEATABLE or all(repeat["deduplicates"] for repeat in repeats):
+            continue
+        nodes = [asked["node"] for asked in (first, *repeats)]
+        text = f"{first['name']} at {nodes}, first at {first['t']:.1f}: {first['action']} {request_id}"
+        if len(repeats) > len(retries[request_id]) or len(set(nodes)) < len(nodes):
+            yield Finding(TWICE, text)
+        else:
+            is_abroad = len({run.cluster_of[node] for node in nodes}) > 1
+            yield run.finding(RETRY_ABROAD if is_abroad else RETRY_ELSEWHERE, first["t"], repeats[-1]["t"], text)
 
 
 def _where(request):

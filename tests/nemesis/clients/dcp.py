@@ -10,6 +10,8 @@ from tests.nemesis.clients.websocket import TEXT, WebSocket
 
 ACCEPTED = "ack"
 REFUSED = "RELAY_UNAUTHORIZED"
+# The message of that error for a response whose request has ended.
+TOO_LATE = "Not the owner of this request"
 
 
 def _timestamp(seconds_ahead=0):
@@ -34,44 +36,55 @@ class _DcpClient(WebSocket):
 class Vault(_DcpClient):
     """A vault that registers. `answer` is `ACCEPTED`, the code of an error, or None."""
 
-    def __init__(self, node, name, key, seconds=15):
+    def __init__(self, node, name, key, seconds=15, deduplicates=False):
         super().__init__(node, "/ws", min(seconds, 5))
-        self.name = name
+        self.name, self.deduplicates = name, deduplicates
         nonce, timestamp, public = os.urandom(32), _timestamp(), _base64(key.public)
         signature = _base64(key.sign(name.encode() + timestamp.encode() + nonce))
         proof = {"timestamp": timestamp, "nonce": _base64(nonce), "signature": signature}
+        proof |= {"deduplicates": True} if deduplicates else {}
         self._write("register", vault_id=name, public_key=public, signing_public_key=public, **proof)
         self.answer = next((payload.get("code", kind) for kind, payload in self._frames(seconds)), None)
 
     def heartbeat(self):
         self._write("heartbeat", vault_id=self.name)
 
-    def serve(self, text, seconds, last=None):
-        """Answers each request with `text` and the request's id. `answer` changes if the name is taken away.
-
-        Returns early once it has answered the request whose id is `last`.
-        """
+    def requests(self, seconds):
+        """Yields each request that arrives within this time. `answer` changes if the name is taken away."""
         for kind, payload in self._frames(seconds):
-            if kind == "error" and payload["code"] == REFUSED:
+            if kind == "error" and payload["code"] == REFUSED and payload["message"] != TOO_LATE:
                 self.answer = REFUSED
             if kind == "request":
-                request = payload["request_id"]
-                body = _base64(f"{text} {request}".encode())
-                self._write("response", version="1", request_id=request, timestamp=_timestamp(), encrypted_payload=body)
-                if request == last:
-                    return
+                yield payload
+
+    def respond(self, request, text):
+        """Answers the request of this id with `text` and the id."""
+        body = _base64(f"{text} {request}".encode())
+        self._write("response", version="1", request_id=request, timestamp=_timestamp(), encrypted_payload=body)
+
+    def serve(self, text, seconds, last=None):
+        """Answers each request at once. Returns early once it has answered the request whose id is `last`."""
+        for request in self.requests(seconds):
+            self.respond(request["request_id"], text)
+            if request["request_id"] == last:
+                return
 
 
 class Agent(_DcpClient):
     def __init__(self, node):
         super().__init__(node, "/ws-client", 3)
+        self.last = None
 
-    def ask(self, vault, lifetime):
-        """Sends a request that expires after so many seconds, and returns its id."""
+    def ask(self, vault, lifetime, action="read"):
+        """Sends a request that expires after so many seconds, and returns its id. `last` is its envelope."""
         request = "req_" + uuid.uuid4().hex
-        content = {"action_type": "read", "encrypted_payload": _base64(b"hello"), "expires_at": _timestamp(lifetime)}
-        self._write("request", version="1", vault_id=vault, request_id=request, **content)
+        content = {"action_type": action, "encrypted_payload": _base64(b"hello"), "expires_at": _timestamp(lifetime)}
+        self.submit({"version": "1", "vault_id": vault, "request_id": request, **content})
         return request
+
+    def submit(self, envelope):
+        self.last = envelope
+        self._write("request", **envelope)
 
     def outcomes(self, seconds):
         """Yields the id of each request that ends within this time, with the vault's text or the code of the error."""

@@ -1,4 +1,4 @@
-"""The route of a client that changes region."""
+"""The route of a client that changes region, or node."""
 
 import time
 from collections.abc import Iterator
@@ -12,8 +12,8 @@ STAY_SECONDS = (3, 10)
 
 
 def journey(testbed: Testbed, rng: Random, workers: Workers) -> Iterator[tuple[Node, float]]:
-    """Yields nodes, each in another region than the one before, with the monotonic time to leave it."""
+    """Yields nodes with the monotonic time to leave each. In a federation, each is in another region than the last."""
     node = testbed.pick(rng)
     while workers.is_running:
         yield node, time.monotonic() + rng.uniform(*STAY_SECONDS)
-        node = testbed.pick_abroad(rng, node)
+        node = testbed.pick_abroad(rng, node) if testbed.is_federation else testbed.pick(rng)

@@ -3,6 +3,7 @@
 import math
 import threading
 import time
+from contextlib import suppress
 from random import Random
 
 from tests.nemesis.clients.dcp import ACCEPTED, REFUSED, Agent, Vault
@@ -18,18 +19,27 @@ HEARTBEAT_SECONDS = 10
 REQUEST_SECONDS = 20
 # An agent waits so much longer than its last request lives.
 PATIENCE_SECONDS = 12
+ACTIONS = ("read", "read", "sign", "write")
+# A vault takes up to so long for every other request, so that faults and moves find some unanswered.
+THINKING_SECONDS = 2
+# An agent sends this share of its requests again at another node.
+RETRIED_SHARE = 0.1
 
 
 class VaultLoad:
     def __init__(self, testbed, workers, rate):
         self._testbed, self._history, self._workers, self._rate = testbed, testbed.history, workers, rate
-        # These vaults stay connected and get requests. The idle ones only bind their names.
+        # These vaults are connected and get requests. The idle ones only bind their names.
         self._serving = [(f"vault-{n}", Key()) for n in range(4)]
         self._idle = [(f"name-{n}", Key()) for n in range(16)]
         self._not_backed_up = []
         self._second_key = Key()
         self._places = threading.Semaphore(LINGERING_SESSIONS)
-        self._travellers = self._serving[:2] if testbed.is_federation else []
+        self._travellers = [name for name, _ in self._serving[:2]]
+        # Nodes of the last release repeat every request, so beside them all vaults have to recognise repeats.
+        self._deduplicating = {name for name, _ in self._serving[:: 1 if testbed.plan.old_binary else 2]}
+        # When each vault will answer each of its requests, on whichever socket it has by then.
+        self._due = {name: {} for name, _ in self._serving}
 
     def prepare(self, rng):
         """Binds the names. The vaults that serve will move between clusters, so each cluster gets their keys."""
@@ -40,7 +50,7 @@ class VaultLoad:
 
     def start(self):
         for name, key in self._serving:
-            job = self._travel if (name, key) in self._travellers else self._stay_registered
+            job = self._travel if name in self._travellers else self._stay_registered
             self._workers.while_running(job, name, key)
         for _ in range(AGENTS):
             self._workers.while_sending(self._ask)
@@ -77,7 +87,7 @@ class VaultLoad:
 
     def _register(self, kind, node, name, key, seconds):
         opened = self._history.now()
-        vault = Vault(node, name, key, seconds)
+        vault = Vault(node, name, key, seconds, name in self._deduplicating)
         self._history.note(kind, name=name, node=node.name, said=vault.answer, opened=opened)
         return vault
 
@@ -123,10 +133,34 @@ class VaultLoad:
                 if self._history.now() > last_heartbeat + HEARTBEAT_SECONDS:
                     last_heartbeat = self._history.now()
                     vault.heartbeat()
-                vault.serve(f"{role} {vault.node}", 0.25)
+                if role == "owner":
+                    self._think(vault)
+                else:
+                    vault.serve(f"{role} {vault.node}", 0.25)
             if role == "owner" and vault.answer != ACCEPTED:
                 self._history.note("register", **where, said=vault.answer, opened=self._history.now())
             self._history.note("vault-session", **where, role=role, opened=since, is_last=not self._workers.is_running)
+
+    def _think(self, vault):
+        """Records the requests of a quarter of a second, and gives the answers that are due."""
+        due, text = self._due[vault.name], f"owner {vault.node}"
+        for request in vault.requests(0.25):
+            request_id, rng = request["request_id"], Random(request["request_id"])
+            where = {"name": vault.name, "node": vault.node.name, "deduplicates": vault.deduplicates}
+            self._history.note("asked", id=request_id, action=request["action_type"], **where)
+            if rng.random() < 0.5:
+                vault.respond(request_id, text)
+            else:
+                due.setdefault(request_id, time.monotonic() + rng.uniform(0, THINKING_SECONDS))
+        for request_id in [one for one, at in due.items() if at <= time.monotonic() and not vault.has_ended]:
+            del due[request_id]
+            vault.respond(request_id, text)
+
+    def _retry(self, node, envelope):
+        self._history.note("retry", id=envelope["request_id"], node=node.name)
+        with suppress(OSError), Agent(node) as agent:
+            agent.submit(envelope)
+            next(agent.outcomes(THINKING_SECONDS), None)
 
     def _ask(self, rng):
         """Sends requests for some seconds on one socket, which another thread keeps until all have ended."""
@@ -136,10 +170,14 @@ class VaultLoad:
         lifetime = REQUEST_SECONDS + max(0, self._testbed.plan.skew)
         while time.monotonic() < deadline and self._workers.is_sending and not agent.has_ended:
             (name, _), opened = rng.choice(self._serving), self._history.now()
-            request = agent.ask(name, lifetime)
+            request = agent.ask(name, lifetime, rng.choice(ACTIONS))
             pending.add(request)
             self._history.note("request", id=request, name=name, node=agent.node.name, opened=opened)
             self._record_outcomes(agent, pending, rng.uniform(0, 4 * AGENTS / self._rate))
+            # At the same node, a retry would take the first socket's place. And it may overtake a vault that travels.
+            other = self._testbed.pick(rng)
+            if rng.random() < RETRIED_SHARE and other is not agent.node and name not in self._travellers:
+                self._workers.once(self._retry, other, agent.last)
         self._workers.once(self._await_outcomes, agent, pending)
 
     def _record_outcomes(self, agent, pending, seconds):
