@@ -57,7 +57,7 @@ impl Fetch {
 }
 
 impl Sender {
-    /// Fetches what this store lacks. Blocks have the line to themselves, because no client is looked up at the cluster.
+    /// Fetches what this store lacks. Blocks come first, because the cluster is not asked about each client.
     pub async fn fetch_missed(&self) -> Result<(), StoreError> {
         if !self.copies.fetches.load(Ordering::Relaxed) {
             return Ok(());

@@ -27,7 +27,7 @@ const LIFETIME: Duration = Duration::from_secs(3650 * 86_400);
 
 impl Copies {
     /// Asks which key owns a name, at the clusters whose bindings have not been copied here: those that do not list
-    /// this one, have yet to send them, or from which this node is still fetching. Returns the first cluster that reports
+    /// this one, have yet to send them, or are still being fetched from. Returns the first cluster that reports
     /// a key, with that key. Calls `is_silent` for each cluster that has not answered.
     ///
     /// # Errors

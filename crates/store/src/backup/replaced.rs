@@ -1,4 +1,4 @@
-//! Keeps track of the stores that restores have replaced, until the node has merged their records into the restored one.
+//! Keeps track of the stores that restores have replaced, until the node has merged their records.
 //!
 //! All replaced stores count, and not only the last: an operator may restore twice before the node starts.
 
