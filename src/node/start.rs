@@ -18,7 +18,7 @@ use super::ports::Ports;
 use super::problems::ProblemReport;
 use super::problems::admission::AdmissionCheck;
 use super::problems::losses::{LossParts, LossReport};
-use super::problems::stamp;
+use super::problems::stamp::{self, Stamped};
 use super::problems::stand_in::StandIn;
 use super::problems::store::StoreCheck;
 use super::stores::Stores;
@@ -34,7 +34,7 @@ use waystation_cluster::{Cluster, ClusterSettings};
 use waystation_config::Config;
 use waystation_crypto::noise::Responder;
 use waystation_domain::clock::Millis;
-use waystation_domain::ids::{Generation, NodeRun};
+use waystation_domain::ids::NodeRun;
 use waystation_domain::offload::StorageCapacity;
 use waystation_edge::Edge;
 use waystation_edge::auth::Auth;
@@ -143,8 +143,8 @@ impl<'a> Start<'a> {
             supervisor.clone(),
         );
         vault.start(config)?;
-        let last_run = stamped.as_ref().and_then(|stamped| stamped.last_run);
-        let mailbox = self.start_mailbox(&cluster, &membership, &stores, &http.edge, noise.clone(), last_run).await;
+        let mailbox =
+            self.start_mailbox(&cluster, &membership, &stores, &http.edge, noise.clone(), stamped.as_ref()).await;
         let move_in = MoveIn::prepare(&stores, &cluster, &mailbox, metrics).await?;
         let former_records = FormerRecords::find(config, &stores, &cluster, &mailbox).await?;
         let p2p = self.start_p2p(&cluster, &membership, &stores, turn_credentials.clone(), tls_port.clone()).await?;
@@ -303,7 +303,7 @@ impl<'a> Start<'a> {
         stores: &Stores,
         edge: &Edge,
         noise: Responder,
-        last_run: Option<Generation>,
+        stamped: Option<&Stamped>,
     ) -> MailboxService {
         let loads = membership.clone();
         let gossiped = move |node: &NodeRun| {
@@ -313,6 +313,7 @@ impl<'a> Start<'a> {
             gossiped: Box::new(gossiped),
             store: stores.mailboxes.clone(),
             records: stores.records.clone(),
+            store_id: stamp::id_for_clients(cluster, stamped),
             noise,
             budget: self.budget.clone(),
             throttle: self.throttle.clone(),
@@ -322,7 +323,7 @@ impl<'a> Start<'a> {
             supervisor: self.supervisor.clone(),
         };
         let mailbox = MailboxService::new(self.config, parts);
-        mailbox.start(self.joining.clone(), last_run).await;
+        mailbox.start(self.joining.clone(), stamped.and_then(|stamped| stamped.last_run)).await;
         if self.config.web_push.contact.is_some()
             && let Err(error) = membership.publish(PUSHES, "1").await
         {

@@ -108,7 +108,7 @@ impl AccessControl {
         metrics.sessions_opened.inc();
         metrics.sessions.inc();
         let limits = self.context.client_limits(session.channel.is_sealed());
-        if session.send(handshake_ack(&session, limits, self.context.store_id())) {
+        if session.send(handshake_ack(&session, limits, &self.context.store_id)) {
             metrics.sent.inc();
         }
         {

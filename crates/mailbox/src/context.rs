@@ -1,8 +1,8 @@
 //! Settings, clock, metrics, tasks and cluster that all parts of the service share.
 
 use std::num::NonZeroU32;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -43,8 +43,8 @@ pub struct Context {
     is_enabled: bool,
     /// The services whose clients need a token.
     pub admitted: Option<ServiceSet>,
-    /// The id by which clients know this node's store. See [`Context::store_id`].
-    pub store_id: OnceLock<String>,
+    /// The id by which clients know this node's store.
+    pub store_id: String,
     pub cluster: Cluster,
     pub metrics: Arc<Metrics>,
     pub supervisor: Supervisor,
@@ -92,6 +92,7 @@ impl Context {
         cluster: Cluster,
         metrics: Arc<Metrics>,
         supervisor: Supervisor,
+        store_id: String,
     ) -> Self {
         Self {
             config: config.mailbox.clone(),
@@ -101,7 +102,7 @@ impl Context {
             throttle,
             is_enabled: config.services.has(Service::Mailbox),
             admitted: config.auth.as_ref().map(|auth| auth.services),
-            store_id: OnceLock::new(),
+            store_id,
             cluster,
             metrics,
             alarm: Alarm::new(&supervisor),
@@ -147,12 +148,6 @@ impl Context {
             // A sender had better learn at once of a file that can never fit, than fill the store with a part of it.
             attachment_bytes: attachment_bytes.min(room).min(subject_bytes.unwrap_or(u64::MAX)),
         }
-    }
-
-    /// Returns the id that tells a client whether the chunks which it has sent earlier are in this node's store. If the
-    /// store's own id could not be read, a random one makes the client send them again.
-    pub fn store_id(&self) -> &str {
-        self.store_id.get_or_init(|| hex::encode(rand::random::<[u8; 16]>()))
     }
 
     pub fn is_draining(&self) -> bool {
@@ -242,7 +237,7 @@ pub mod tests {
     /// The context of a node of this cluster, with the default settings.
     pub fn context_in(cluster: Cluster, metrics: Arc<Metrics>, supervisor: Supervisor) -> Context {
         let config = Config::from_pairs([]).unwrap();
-        Context::new(&config, Budget::unlimited(), Throttle::default(), cluster, metrics, supervisor)
+        Context::new(&config, Budget::unlimited(), Throttle::default(), cluster, metrics, supervisor, String::new())
     }
 
     /// The context of a node that is alone, with the default settings.

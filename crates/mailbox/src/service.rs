@@ -48,6 +48,8 @@ pub struct MailboxParts {
     pub store: Arc<dyn Mailboxes>,
     /// Records: known devices, purges, nodes seen and the offload journal.
     pub records: Arc<dyn Records>,
+    /// The id by which clients know the store, so that they can tell whether it has their earlier chunks.
+    pub store_id: String,
     /// Responder for Noise handshakes.
     pub noise: Responder,
     /// The memory for bytes in transit.
@@ -88,9 +90,10 @@ impl MailboxService {
     /// Creates the service; [`MailboxService::start`] starts its background tasks.
     #[must_use]
     pub fn new(config: &Config, parts: MailboxParts) -> Self {
-        let MailboxParts { store, records, noise, budget, throttle, admission, cluster, gossiped, metrics, supervisor } =
-            parts;
-        let parts = Parts::new(Context::new(config, budget, throttle, cluster, metrics, supervisor), &store, &records);
+        let MailboxParts { budget, throttle, cluster, metrics, supervisor, store_id, .. } = parts;
+        let MailboxParts { store, records, noise, admission, gossiped, .. } = parts;
+        let context = Context::new(config, budget, throttle, cluster, metrics, supervisor, store_id);
+        let parts = Parts::new(context, &store, &records);
         let context = parts.context.clone();
         let access = AccessControl::new(&parts);
         let push = WebPush::new(config, &parts);
@@ -112,7 +115,6 @@ impl MailboxService {
             // The clock may not be set yet: the first sweep compares it.
             parts.store.blobs.set_clock_check(None);
             parts.store.count().await;
-            parts.store.load_id().await.unwrap_or_else(|error| context.store_failed("id", &error));
             if let Some(run) = previous_run {
                 parts
                     .store

@@ -56,9 +56,6 @@ record_kinds! {
     Profile = "directory/",
 }
 
-/// The key of the [record](RecordKind::Lease) that holds the random id by which clients know the store.
-pub const PUBLIC_ID: &[u8] = b"lease/public id";
-
 impl RecordKind {
     /// The kind of the record with this key; `None` if this release does not know it.
     #[must_use]

@@ -130,7 +130,7 @@ pub mod testing;
 use waystation_rocksdb as _;
 
 pub use error::StoreError;
-pub use kinds::{PUBLIC_ID, RecordKind};
+pub use kinds::RecordKind;
 pub use mailboxes::{
     Acked, AgeCursor, CopyState, ForwardResult, ForwardedBlob, ForwardingEntry, Import, MAX_BODY_BYTES,
     MAX_DESTINATION_BYTES, MAX_HEADER_BYTES, MAX_MESSAGES, MAX_PAGE_BLOB_BYTES, MAX_PAGE_BLOBS, MAX_RECEIPT_BYTES,

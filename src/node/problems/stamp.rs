@@ -10,6 +10,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::ledger::{Origin, Statement};
+use waystation_cluster::Cluster;
+use waystation_domain::digest;
 use waystation_domain::ids::{Generation, NodeId, NodeRun};
 use waystation_platform::file;
 use waystation_store::backup::FirstStart;
@@ -47,6 +49,17 @@ pub async fn renew(disk: Option<Arc<RocksStore>>, me: &NodeRun, first_start: Fir
     let me = me.clone();
     let renewed = tokio::task::spawn_blocking(move || renew_file(&disk, &me, first_start)).await.ok()?;
     renewed.inspect_err(|error| tracing::warn!(%error, "cannot write {FILE} in the store: check the disk")).ok()
+}
+
+/// Returns the id by which clients know the node's store. The node's id would not do, because the node keeps it when its
+/// disk is replaced or restored.
+pub fn id_for_clients(cluster: &Cluster, stamped: Option<&Stamped>) -> String {
+    let since = match stamped.map(|stamped| stamped.statement) {
+        _ if cluster.is_store_shared() => 0,
+        None | Some(Statement::IN_MEMORY) => cluster.me.generation.0,
+        Some(statement) => statement.store,
+    };
+    hex::encode(&digest(&[cluster.store.as_str().as_bytes(), &since.to_be_bytes()])[..16])
 }
 
 fn renew_file(disk: &RocksStore, me: &NodeRun, first_start: FirstStart) -> io::Result<Stamped> {

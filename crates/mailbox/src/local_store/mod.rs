@@ -26,8 +26,8 @@ use waystation_domain::ids::StoreId;
 use waystation_domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
 use waystation_runtime::rounds::Rounds;
 use waystation_store::{
-    Acked, ForwardingEntry, MAX_MESSAGES, MAX_PAGE_BLOBS, Mailboxes, MessageState, PUBLIC_ID, Page, PageLimit, Record,
-    Records, StoreError, TransferBlob, UsageCursor,
+    Acked, ForwardingEntry, MAX_MESSAGES, MAX_PAGE_BLOBS, Mailboxes, MessageState, Page, PageLimit, Records,
+    StoreError, TransferBlob, UsageCursor,
 };
 
 pub use belongings::BELONGINGS;
@@ -96,19 +96,6 @@ impl LocalStore {
             reading_databases: tokio::sync::Mutex::default(),
             page_reads,
         })
-    }
-
-    /// Loads the id by which clients know this store, and creates it at the first start. The node's id would not do,
-    /// because a node keeps it when its disk is replaced.
-    pub async fn load_id(&self) -> Result<(), StoreError> {
-        let (key, now) = (Bytes::from_static(PUBLIC_ID), self.context.moment().now);
-        if self.records.get(&key, now).await?.is_none() {
-            self.records.put_new(key.clone(), Record::lasting(rand::random::<[u8; 16]>().to_vec()), now).await?;
-        }
-        if let Some(record) = self.records.get(&key, now).await? {
-            self.context.store_id.get_or_init(|| hex::encode(record.value));
-        }
-        Ok(())
     }
 
     /// Reads a page for a recipient.
