@@ -108,9 +108,12 @@ async fn a_cluster_that_was_silent_about_a_name_is_asked_again_although_its_link
     let answer_all_but_the_first_check = async {
         loop {
             // A session's own check asks for one name at a time, and a check of all sessions for several.
-            let (ask, names) = next_query(&mut link).await;
-            if names.len() > 1 {
-                link.reply(ask, owners(vec![Bytes::from(vec![7; 32]); names.len()]));
+            match link.next_mail().await {
+                (ask, Body::OwnersQuery(query)) if query.principals.len() > 1 => {
+                    link.reply(ask, owners(vec![Bytes::from(vec![7; 32]); query.principals.len()]));
+                }
+                (ask @ 1.., Body::MailInterest(_)) => link.reply(ask, reply::Body::Done(Done::default())),
+                _ => {}
             }
         }
     };

@@ -28,7 +28,7 @@ const LIFETIME: Duration = Duration::from_secs(3650 * 86_400);
 impl Copies {
     /// Asks which key owns a name, at the clusters whose bindings have not been copied here: those that do not list
     /// this one, have yet to send them, or are still being fetched from. Returns the first cluster that reports
-    /// a key, with that key. Calls `is_silent` for each cluster that has not answered.
+    /// a key, with that key. Calls `is_silent` for each cluster whose silence is taken to mean that it has none.
     ///
     /// # Errors
     /// [`AskError::Busy`] if no cluster reports a key and one is overloaded, or is silent while this node fetches its
@@ -47,8 +47,7 @@ impl Copies {
         // The answer may be queued behind the bindings themselves.
         let is_late = AtomicBool::new(false);
         let note_silence = |cluster: &ClusterName| {
-            is_late.fetch_or(self.lacks_bindings_of(cluster), Ordering::Relaxed);
-            is_silent(cluster);
+            if self.lacks_bindings_of(cluster) { is_late.store(true, Ordering::Relaxed) } else { is_silent(cluster) }
         };
         match self.federation.owner(uncopied, principal, note_silence).await? {
             None if is_late.load(Ordering::Relaxed) => Err(AskError::Busy),
