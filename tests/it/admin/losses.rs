@@ -278,6 +278,8 @@ async fn a_node_moves_into_a_database_and_throws_its_directory_away() {
     moving.wipe();
     moving.start_with(CURRENT, &database.settings()).await;
     moving.end(Process::sigterm).await;
+    // This is how an operator abandons a database.
+    fs::remove_file(moving.path("last_database")).unwrap();
     moving.start().await;
     other.finds_no_loss_of(&moving).await;
 }
