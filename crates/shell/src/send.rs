@@ -40,7 +40,7 @@ enum Prepared {
     /// An upload, and whether its file has grown meanwhile.
     Attachment(Box<Upload>, bool),
     /// A message, or an input that cannot be opened. It keeps its turn, so that no later file begins before it is sent.
-    Message(anyhow::Result<Regular>, Turn),
+    Message(Box<anyhow::Result<Regular>>, Turn),
 }
 
 /// Runs the command. It fails unless every message is stored for every recipient.
@@ -120,8 +120,8 @@ async fn prepare<'a>(input: &'a mut Input, turn: Turn, by: &Attacher) -> anyhow:
             let (copy, upload) = (contents.try_clone(), by.upload(contents, input.path.as_deref(), turn).await?);
             Prepared::Attachment(upload.into(), matches!(copy, Some(Attached::File(file)) if file.has_grown()))
         }
-        Ok(Opened::Message(file)) => Prepared::Message(Ok(file), turn),
-        Err(error) => Prepared::Message(Err(error), turn),
+        Ok(Opened::Message(file)) => Prepared::Message(Box::new(Ok(file)), turn),
+        Err(error) => Prepared::Message(Box::new(Err(error)), turn),
     };
     Ok((input.path.as_deref(), prepared))
 }
@@ -147,7 +147,7 @@ async fn send_prepared(
                     uploads.push(*upload);
                     files.push((path, has_grown));
                 }
-                Prepared::Message(file, turn) => message = Some((path, file, turn)),
+                Prepared::Message(file, turn) => message = Some((path, *file, turn)),
             }
         }
         if !uploads.is_empty() {
