@@ -13,7 +13,7 @@ use crate::support::cluster::{heal, kill, split};
 use crate::support::federation::{federated_clusters_by_proxy, is_federated};
 use crate::support::intercept::Verdict;
 use crate::support::mailbox::{proof, proven_id, store_backlog};
-use crate::support::{TestMailbox, TestNode, id, intercept, until_async};
+use crate::support::{TestMailbox, TestNode, id, in_time, intercept, until_async};
 
 /// Stores one blob for the recipient at each of these nodes.
 async fn store_at(nodes: impl IntoIterator<Item = &TestNode>) {
@@ -135,19 +135,26 @@ async fn catching_up_finds_a_blob_whose_announcement_was_lost() {
     let nodes = TestNode::cluster(2, &[]).await;
     becomes_complete(&nodes[0], 0).await;
     let mut recipient = Application::idle(nodes[0].public, proof(1)).await;
-    intercept::mailbox_frames(&nodes[0], |_, body| match body {
-        Body::MailWaiting(_) => Verdict::Lose,
+    let (lose, mut lost) = tokio::sync::mpsc::unbounded_channel();
+    intercept::mailbox_frames(&nodes[0], move |_, body| match body {
+        Body::MailWaiting(_) => {
+            let _ = lose.send(());
+            Verdict::Lose
+        }
         _ => Verdict::Pass,
     });
     store_at([&nodes[1]]).await;
-    recipient.send("again", &json!({"type": "CatchUp"}), b"").await;
-    // Something else may wake the delivery first, so the blob can come before the answer.
-    let mut frames = Vec::new();
-    for _ in 0..3 {
-        frames.push(recipient.next().await);
-    }
-    assert!(frames.iter().any(|frame| frame.contents == b"x"));
-    assert_eq!(frames[2].payload, json!({"type": "CaughtUp", "complete": true}));
+    in_time("the announcement is lost", lost.recv()).await;
+    // Something else may wake the delivery first, so the blob can come before the answer. A busy node may report a gap.
+    let mut has_blob = false;
+    until_async("the backlog is complete", async || {
+        recipient.send("again", &json!({"type": "CatchUp"}), b"").await;
+        let (frames, verdict) = recipient.backlog().await;
+        has_blob |= frames.iter().any(|contents| contents == b"x");
+        verdict == "complete"
+    })
+    .await;
+    assert!(has_blob);
 }
 
 #[tokio::test]
