@@ -72,7 +72,8 @@ async fn the_sender_of_a_moved_blob_gets_its_receipt() {
     kill(&mut nodes, 0).await;
     let mut sender = TestMailbox::plain(nodes[0].public, &id('a')).await;
     let mut recipient = TestMailbox::plain(nodes[0].public, &id('b')).await;
-    recipient.expect_blob(&[0; BODY]).await;
+    // Receipts follow a whole page, which need not fit into the socket's buffer.
+    read(&mut recipient, 30 - BLOBS_KEPT as usize).await;
     sender.expect_status("0", "Delivered").await;
 }
 
