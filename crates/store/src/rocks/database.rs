@@ -1,9 +1,6 @@
 //! The open RocksDB: lookups, scans, and synced writes of many changes.
 
 use std::sync::OnceLock;
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread;
-use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -13,9 +10,6 @@ use super::options::synced;
 use crate::StoreError;
 use crate::error::is_damage;
 use crate::stage::{Changes, Family, Lookup, Next, Scan, SeekingVisit};
-
-/// How often a flush that has not ended is requested again.
-const FLUSH_REMINDER: Duration = Duration::from_secs(2);
 
 /// RocksDB with a fixed set of column families.
 pub(super) type Rocks = DBWithThreadMode<SingleThreaded>;
@@ -68,32 +62,11 @@ impl Database {
     }
 
     /// Flushes everything that is only in write buffers and logs to sorted files.
-    ///
-    /// RocksDB can forget a request for a family that merges its buffers, if another flush of that family is queued. An
-    /// idle store would then wait for ever, so the request is repeated until the flush has ended.
     pub(super) fn flush(&self) -> Result<(), StoreError> {
-        let (running, ended) = mpsc::channel::<()>();
-        thread::scope(|scope| {
-            let repeat = move || {
-                while ended.recv_timeout(FLUSH_REMINDER) == Err(RecvTimeoutError::Timeout) {
-                    // The flush that waits reports any failure.
-                    drop(self.request_flush(false));
-                }
-            };
-            let repeating = thread::Builder::new().name("store-flush".into()).spawn_scoped(scope, repeat);
-            repeating.map_err(|error| StoreError::Write { detail: error.to_string() })?;
-            let _running = running;
-            self.request_flush(true)
-        })
-    }
-
-    fn request_flush(&self, waits: bool) -> Result<(), StoreError> {
         // RocksDB's default family has the format marker.
         let names = Family::ALL.iter().map(|family| family.name()).chain([rocksdb::DEFAULT_COLUMN_FAMILY_NAME]);
         let handles: Vec<_> = names.filter_map(|name| self.rocks.cf_handle(name)).collect();
-        let mut options = FlushOptions::default();
-        options.set_wait(waits);
-        let flushed = self.rocks.flush_cfs_opt(&handles, &options);
+        let flushed = self.rocks.flush_cfs_opt(&handles, &FlushOptions::default());
         flushed.map_err(|error| StoreError::Write { detail: error.to_string() })
     }
 

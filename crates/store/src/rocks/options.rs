@@ -25,17 +25,17 @@ const DELETION_WINDOW: usize = 1024;
 /// exist.
 const MESSAGES_BLOOM: f64 = 0.02;
 
-/// Blobs, messages and counts use small write buffers; the memory for all write buffers is divided by this. An insert
+/// Blobs, messages and counts use smaller write buffers; the memory for all write buffers is divided by this. An insert
 /// into a buffer's skip list misses the processor's cache at nearly every step, which is most of what a put costs the
-/// writing thread, and a small list has fewer steps. Several buffers are flushed together, so the files are no smaller
-/// for it.
-const SMALL_BUFFERS: usize = 16;
-
-/// How many small buffers are flushed into one file.
-const BUFFERS_PER_FLUSH: i32 = 4;
+/// writing thread, and a smaller list has fewer steps.
+///
+/// Each buffer is flushed as soon as it is full. Do not let RocksDB collect several for one flush
+/// (`min_write_buffer_number_to_merge`): a flush that has just begun then erases the next request for one, and a
+/// backup, a compaction or a stop waits until the further buffers are full, which on a quiet node can take days.
+const SMALL_BUFFERS: usize = 4;
 
 /// How many small buffers there may be while some are being flushed; above it, writes wait.
-const MAX_BUFFERS: i32 = 3 * BUFFERS_PER_FLUSH;
+const MAX_BUFFERS: i32 = 3;
 
 /// An insert starts at the last entry with the same first byte, not at the top of the skip list. Keys begin with a
 /// mailbox, which is a digest, so first bytes are evenly distributed. A longer prefix would shorten the search, but
@@ -121,7 +121,6 @@ pub(super) fn options(
     let family = with(Options::default());
     let mut by_mailbox = with(Options::default().get_options_from_string(INSERT_HINT)?);
     by_mailbox.set_write_buffer_size(own.write_buffer_bytes / SMALL_BUFFERS);
-    by_mailbox.set_min_write_buffer_number_to_merge(BUFFERS_PER_FLUSH);
     by_mailbox.set_max_write_buffer_number(MAX_BUFFERS);
 
     let mut database = family.clone();
@@ -204,6 +203,7 @@ mod tests {
             assert_eq!(hint.contains("FixedPrefix"), by_mailbox.contains(family), "{family:?}: {hint}");
             let part = if by_mailbox.contains(family) { SMALL_BUFFERS } else { 2 };
             assert_eq!(of("write_buffer_size"), (RocksOptions::DEFAULT.write_buffer_bytes / part).to_string());
+            assert_eq!(of("min_write_buffer_number_to_merge"), "1", "a flush of {family:?} could hang");
             assert_eq!(of("enable_blob_files"), (*family == Family::Blobs).to_string());
         }
     }
