@@ -83,7 +83,7 @@ clusterSecret:
 service:
   # -- Type of the Service for clients: `ClusterIP`, `NodePort` or `LoadBalancer`
   type: ClusterIP
-  # -- Port of the Service
+  # -- Port of the Service for clients without TLS
   port: 8080
   # -- Port on each machine, for `NodePort`; unset: Kubernetes picks one
   nodePort: null
@@ -113,6 +113,8 @@ tls:
   nodePort: null
   # -- Port on which the pods listen for TLS
   containerPort: 8443
+  # -- Serve clients without TLS as well, and keep `service.port` on a load balancer
+  allowPlain: false
 
 vault:
   # -- Serve vaults and agents: see [Only some services](../../docs/chart-recipes.md#only-some-services)
@@ -149,7 +151,7 @@ httpRoute:
 ## Tokens and push
 
 auth:
-  # -- Admit only clients with a token to mailboxes and vaults: see [Admit your users only](README.md#admit-your-users-only)
+  # -- Admit only clients with a token: see [Admit your users only](README.md#admit-your-users-only)
   enabled: false
   # -- Secret with `auth-secret` (text of at least 32 bytes), which signs tokens. Without it, `auth.discovery` or `auth.jwks`, the chart generates one
   existingSecret: ""
@@ -170,7 +172,7 @@ auth:
   issuer: ""
   # -- Networks from which keys may be fetched over `http://`, besides loopback
   httpNetworks: []
-  # -- Which of `vault`, `mailbox` and `p2p` need a token; empty: the first two
+  # -- Which of `vault`, `mailbox` and `p2p` need a token; empty: all. `[none]` opens a relay that has required tokens
   services: []
 
 webPush:
@@ -184,9 +186,9 @@ webPush:
 federation:
   # -- Federate with clusters in other regions
   enabled: false
-  # -- Addresses of all regions, as `https://HOST:7402` or as `wss://HOST` of their ingresses. The list may include this region
+  # -- Addresses of all regions, as `https://HOST:7402` or as `wss://HOST` of their ingresses. Regions that are not listed are refused. The list may include this region
   peers: []
-  # -- Names of certificates that may call without being in `peers`
+  # -- Who may call without being in `peers`: names of certificates, regions if you use a secret, or `"*"` for all that prove themselves
   callers: []
   # -- Secret with `federation-secret`, which must be the same in all regions
   existingSecret: ""

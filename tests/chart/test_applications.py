@@ -2,6 +2,8 @@
 
 import json
 
+import pytest
+
 from tests.chart import helm
 from tests.chart.helm import CHART, NAME, VALUE_SETS, render, variables
 
@@ -9,6 +11,7 @@ AUTH = "auth.enabled=true"
 PROVIDER = f"{AUTH},auth.audience=chat,auth.jwks.url=https://id.example:8443/keys"
 ISSUER = f"{AUTH},auth.audience=chat,auth.issuer=https://id.example:9443"
 DISCOVERY = f"{ISSUER},auth.discovery=true"
+OWN_KEYS = "extraEnv[0].name=RELAY_AUTH_JWKS,extraEnv[0].value=/keys"
 PUSH = "webPush.contact=mailto:you@relay.example"
 EGRESS = "networkPolicy.enabled=true,networkPolicy.egress[0].ports[0].port=4317"
 ACCESS_LOG = "nginx.ingress.kubernetes.io/enable-access-log"
@@ -99,11 +102,35 @@ def test_admission_and_push_are_added_to_a_release(release):
     assert {"RELAY_AUTH_SECRET_FILE", "RELAY_WEB_PUSH_CONTACT"} <= variables(release.live("StatefulSet")).keys()
     first = release.live("Secret", f"{NAME}-auth")["data"]["auth-secret"]
 
+    release.patch("Secret", f"{NAME}-auth", data={"auth-secondary-secret": "c2Vjb25k"})
     release.upgrade("--reuse-values", "--set", "auth.secondary=true")
-    secrets = release.live("Secret", f"{NAME}-auth")["data"]
-    assert secrets["auth-secret"] == first, "the upgrade has made all tokens invalid"
-    assert secrets["auth-secondary-secret"] != first
+    assert release.live("Secret", f"{NAME}-auth")["data"]["auth-secret"] == first, "all tokens have become invalid"
 
     release.upgrade("--reuse-values", "--set", f"{DISCOVERY},auth.secondary=false")
     found = variables(release.live("StatefulSet"))
     assert found["RELAY_AUTH_DISCOVERY"] == "true" and "RELAY_AUTH_SECRET_FILE" not in found, found
+
+
+@pytest.mark.parametrize("values", [AUTH, PROVIDER, DISCOVERY, OWN_KEYS])
+def test_a_forgotten_option_does_not_open_the_relay(release, values):
+    release.install("--set", values)
+    message = release.refused("--set", "replicaCount=2")
+    assert "auth.enabled: the nodes require tokens" in message and "auth.services={none}" in message, message
+    release.upgrade("--set", f"{values},replicaCount=2")
+    release.upgrade("--set", "auth.services={none}")
+    assert variables(release.live("StatefulSet"))["RELAY_AUTH_SERVICES"] == "none"
+    release.upgrade("--set", "replicaCount=3")
+
+
+def test_a_deleted_secondary_key_leaves_the_pods():
+    """The kubelet updates no file of a volume that lacks a required key, so the deleted secret would stay in force."""
+    nodes = helm.find(render(f"{AUTH},auth.secondary=true,admin.enabled=true,admin.secondary=true"), "StatefulSet")
+    [volume] = nodes["spec"]["template"]["spec"]["volumes"]
+    secrets = [source["secret"] for source in volume["projected"]["sources"] if "secret" in source]
+    assert {item["key"]: secret.get("optional", False) for secret in secrets for item in secret["items"]} == {
+        "cluster-secret": False,
+        "auth-secret": False,
+        "auth-secondary-secret": True,
+        "admin-token": False,
+        "admin-secondary-token": True,
+    }

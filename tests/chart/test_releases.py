@@ -2,6 +2,7 @@
 
 
 import pytest
+import yaml
 
 from tests.chart import helm, released
 from tests.chart.api import KINDS, Refused, path_of
@@ -10,6 +11,12 @@ from tests.chart.release import Release
 
 # A release cannot be upgraded to these, because volume claims cannot be changed, or not from them in one step.
 INSTALLED_ALONE = ["ephemeral", "everything-else", "postgres", "two-databases"]
+# The section of the values, the end of the Secret's name, and its two keys.
+GENERATED = [
+    ("clusterSecret", "cluster", "cluster-secret", "cluster-secondary-secret"),
+    ("auth", "auth", "auth-secret", "auth-secondary-secret"),
+    ("admin", "admin", "admin-token", "admin-secondary-token"),
+]
 
 
 def test_secrets_are_kept(release):
@@ -24,13 +31,11 @@ def test_secrets_are_kept(release):
 
 
 def test_no_rollback_brings_back_a_replaced_secret(release):
-    """The second revision has added a key. None of them needs a Role."""
+    """The second revision uses another key. None of them needs a Role."""
     values = "admin.enabled=true,evacuationTimeoutSeconds=0"
     release.install("--set", values)
-    release.patch("Secret", f"{NAME}-admin", data={"ours": "b3Vycw=="}, metadata={"labels": {"copied": "yes"}})
+    release.patch("Secret", f"{NAME}-admin", data={"admin-secondary-token": "c2Vjb25k"})
     release.upgrade("--set", f"{values},admin.secondary=true")
-    admin = release.live("Secret", f"{NAME}-admin")
-    assert len(admin["data"]) == 3 and "copied" in admin["metadata"]["labels"], "what others have added is gone"
     release.upgrade("--set", values)
     release.patch("Secret", f"{NAME}-admin", data={"admin-token": "bmV3", "admin-secondary-token": "bmV3"})
     release.patch("Secret", f"{NAME}-cluster", data={"cluster-secret": "bmV3"})
@@ -41,15 +46,41 @@ def test_no_rollback_brings_back_a_replaced_secret(release):
     assert not release.server.names("Role")
 
 
+@pytest.mark.parametrize(("section", "suffix", "first", "second"), GENERATED)
+def test_helm_never_writes_a_secret_that_exists(release, section, suffix, first, second):
+    """To write a hook, Helm deletes it first, so an upgrade that failed in between would lose the secret."""
+    name, values = f"{NAME}-{suffix}", ("--set", "admin.enabled=true,auth.enabled=true")
+    secondary = ("--set", f"{section}.secondary=true")
+    release.install(*values)
+    made = release.live("Secret", name)
+    message = release.refused(*values, *secondary)
+    assert f"{section}.secondary: the Secret {name} has no {second}" in message and "kubectl patch" in message, message
+    assert release.live("Secret", name) == made
+
+    release.patch("Secret", name, data={second: "c2Vjb25k"})
+    patched = release.live("Secret", name)
+    release.upgrade(*values, *secondary)
+    assert release.live("Secret", name) == patched
+
+    release.patch("Secret", name, data={first: ""})
+    assert f"the Secret {name} has no {first}" in release.refused(*values)
+    release.delete("Secret", name)
+    assert f"the nodes use the Secret {name}, which is gone" in release.refused(*values)
+
+
 def generated_secrets(release: Release) -> list[dict]:
     return [release.live("Secret", f"{NAME}-{name}")["data"] for name in ("cluster", "admin")]
 
 
 def test_upgrades_to_every_value_set(release):
-    release.install()
+    release.install("--set", "admin.enabled=true,auth.enabled=true")
+    for _, suffix, _, second in GENERATED:
+        release.patch("Secret", f"{NAME}-{suffix}", data={second: "c2Vjb25k"})
     for case, values in VALUE_SETS.items():
         if case not in INSTALLED_ALONE:
-            compare(release, case, release.upgrade("--values", values))
+            has_tokens = "auth" in (yaml.safe_load(values.read_text(encoding="utf-8")) or {})
+            opening = () if has_tokens else ("--set", "auth.services={none}")
+            compare(release, case, release.upgrade("--values", values, *opening))
     release.uninstall()
     left = [name for kind in KINDS if kind != "Secret" for name in release.server.names(kind)]
     assert not left, f"an uninstalled release leaves {left}"
@@ -72,6 +103,24 @@ def test_upgrades_from_the_released_chart_and_rolls_back(release, option, tmp_pa
     helm.succeed(release.program, "rollback", helm.RELEASE, *release.options)
     compare(release, "rollback", first)
     assert generated_secrets(release) == made, "the rollback has made other secrets"
+
+
+def test_the_released_chart_with_default_values_upgrades_without_a_step(release, tmp_path):
+    release.chart = released.chart(tmp_path)
+    release.install()
+    secret, ports = release.live("Secret", f"{NAME}-cluster"), release.live("Service")["spec"]["ports"]
+    release.chart = CHART
+    compare(release, "defaults", release.upgrade())
+    assert (release.live("Secret", f"{NAME}-cluster"), release.live("Service")["spec"]["ports"]) == (secret, ports)
+
+
+def test_an_upgrade_takes_the_plain_port_off_the_load_balancer(release, tmp_path):
+    release.chart = released.chart(tmp_path)
+    release.install("--set", "service.type=LoadBalancer,tls.domains={relay.example}")
+    release.chart = CHART
+    for options, expected in (((), {443}), (("--set", "tls.allowPlain=true"), {443, 8080})):
+        release.upgrade("--reuse-values", *options)
+        assert {port["port"] for port in release.live("Service")["spec"]["ports"]} == expected
 
 
 def test_upgrades_to_another_version(release, tmp_path):

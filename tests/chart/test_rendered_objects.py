@@ -88,6 +88,47 @@ def test_port_443_leads_to_the_tls_port():
     assert variables["RELAY_TLS_PUBLIC_ADDR"] == "$(POD_NAME).relay.example:443", "clients are told the Service's port"
 
 
+@pytest.mark.parametrize(
+    ("values", "ports", "serves_plain"),
+    [
+        ("service.type=LoadBalancer", {443}, False),
+        ("service.type=NodePort", {443}, False),
+        ("service.type=ClusterIP", {443, 8080}, False),
+        ("service.type=LoadBalancer,service.port=80", {443, 80}, False),
+        ("service.type=LoadBalancer,tls.allowPlain=true", {443, 8080}, True),
+        ("service.type=LoadBalancer,service.port=80,ingress.enabled=true", {443}, True),
+        ("service.type=NodePort,httpRoute.enabled=true,httpRoute.parentRefs[0].name=gateway", {443}, True),
+        ("service.type=ClusterIP,ingress.enabled=true", {443, 8080}, True),
+    ],
+)
+def test_with_tls_only_those_who_ask_get_the_plain_port(values, ports, serves_plain):
+    objects = render(f"tls.domains={{relay.example}},{values}")
+    assert {port["port"] for port in helm.find(objects, "Service")["spec"]["ports"]} == ports
+    assert ("RELAY_LISTEN_ADDR" in helm.variables(helm.find(objects, "StatefulSet"))) == serves_plain
+
+    # Proxies and `helm test` must find the port at the Service that they name.
+    users = str([item["spec"] for item in objects if item["kind"] in ("Ingress", "HTTPRoute", "Pod")])
+    named = set(re.findall(rf"(?:'name': '|http://)({NAME}(?:-plain)?)[':]", users))
+    assert bool(named) == serves_plain, users
+    for name in named:
+        service = helm.find(objects, "Service", name)["spec"]
+        assert "http" in [port["name"] for port in service["ports"]]
+        assert service["type"] == "ClusterIP" or "allowPlain" in values
+
+
+@pytest.mark.parametrize("values", VALUE_SETS)
+def test_no_setting_is_empty(values):
+    """A node does not start with an empty lock."""
+    for nodes in (item for item in helm.rendered(values) if item["kind"] == "StatefulSet"):
+        assert not [name for name, value in helm.variables(nodes).items() if value == ""]
+
+
+def test_a_variable_without_a_value_does_not_become_a_secret():
+    """Go prints a missing value as `<nil>`, which anybody could present as the token."""
+    nodes = helm.find(render("extraEnv[0].name=RELAY_METRICS_TOKEN"), "StatefulSet")
+    assert helm.variables(nodes)["RELAY_METRICS_TOKEN"] == ""
+
+
 def test_nodes_with_one_peer_id_share_the_service():
     for values, is_shared in {"one-peer-id": True, "default": False}.items():
         objects = helm.rendered(values)

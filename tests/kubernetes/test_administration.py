@@ -2,14 +2,21 @@
 
 import asyncio
 import json
+import subprocess
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
 
 from websockets.asyncio.client import connect
 
 from tests.containers.load import Load
 from tests.containers.nodes import fixed
+from tests.harness.until import until
 from tests.kubernetes import release
 from tests.kubernetes.release import NAME, ROLLOUT, UPGRADE, pod_ids
 from tests.kubernetes.shell import attempt, get, printed, refused, run
+
+OBSTACLE = "refused for this scenario"
 
 
 async def set_value(name, value):
@@ -80,9 +87,67 @@ async def test_replace_the_secret_twice():
             primary, secondary = await replacement_step(3)
             assert primary == new and secondary not in (old, new)
             replaced.append(old)
-        assert "is left from the last replacement" in await refused(f"{UPGRADE} --set clusterSecret.secondary=true")
         await run(f"helm rollback relay && {ROLLOUT} && {UPGRADE} && {ROLLOUT}")
     assert len({*replaced, *(await secrets()).values()}) == 4, "a secret has come back"
+    await load.check()
+
+
+@asynccontextmanager
+async def refusing(group: str, resource: str, trial: str) -> AsyncIterator[None]:
+    """Has the API server refuse to write objects of one kind, as a policy or a broken webhook does."""
+    rule = {"apiGroups": [group], "apiVersions": ["*"], "operations": ["CREATE", "UPDATE"], "resources": [resource]}
+    ours = {"matchLabels": {"app.kubernetes.io/instance": "relay"}}
+    # Only an existing Secret may be changed, so one that was deleted could not come back.
+    allowed = "request.operation == 'UPDATE' && request.resource.resource == 'secrets'"
+    specs = {
+        "ValidatingAdmissionPolicy": {
+            "matchConstraints": {"resourceRules": [rule], "objectSelector": ours},
+            "validations": [{"expression": allowed, "message": OBSTACLE}],
+        },
+        "ValidatingAdmissionPolicyBinding": {"policyName": resource, "validationActions": ["Deny"]},
+    }
+    common = {"apiVersion": "admissionregistration.k8s.io/v1", "metadata": {"name": resource}}
+    file = Path(f"{resource}.json")
+    file.write_text("\n".join(json.dumps(common | {"kind": kind, "spec": spec}) for kind, spec in specs.items()))
+
+    def is_refused() -> bool:
+        return OBSTACLE in subprocess.getoutput(trial)
+
+    await run(f"kubectl create --filename {file}")
+    try:
+        await asyncio.to_thread(until, f"{resource} are refused", is_refused, 60)
+        yield
+    finally:
+        await run(f"kubectl delete --filename {file}")
+    await asyncio.to_thread(until, f"{resource} are accepted", lambda: not is_refused(), 60)
+
+
+async def test_replace_the_secret_despite_failed_upgrades():
+    """No Secret can be created. Steps 1 and 3 fail at first, one is rolled back, and nothing is lost."""
+    written, address = await release.store_at_each_pod(), await release.service()
+    before = await get(f"secret {NAME}-cluster")
+    old = before["data"]["cluster-secret"]
+    new_secret = """kubectl create secret generic trial --dry-run=client --output json |
+        kubectl label --local --filename - app.kubernetes.io/instance=relay --output json |
+        kubectl create --dry-run=server --filename -"""
+    new_pods = f"kubectl annotate statefulset {NAME} trial=yes --dry-run=server"
+    async with Load(fixed(address)) as load, refusing("", "secrets", new_secret):
+        async with refusing("apps", "statefulsets", new_pods):
+            assert OBSTACLE in await refused(printed("Replace a secret", 0))
+        await run("helm rollback relay")
+        await refused(printed("Replace a secret", 1))
+        primary, new = await replacement_step(1)
+        assert primary == old
+        await refused(printed("Replace a secret", 0))
+        assert await replacement_step(2) == (new, old)
+        async with refusing("apps", "statefulsets", new_pods):
+            assert OBSTACLE in await refused(printed("Replace a secret", 2))
+        assert await secrets() == {"cluster-secret": new, "cluster-secondary-secret": old}
+        primary, secondary = await replacement_step(3)
+        assert primary == new and secondary != old
+    assert (await get(f"secret {NAME}-cluster"))["metadata"]["uid"] == before["metadata"]["uid"], "it was deleted"
+    assert await live_nodes(f"{NAME}-0") == 3
+    await release.read(written, address)
     await load.check()
 
 

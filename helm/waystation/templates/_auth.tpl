@@ -29,8 +29,11 @@ services: {{ $auth.services | default list | toJson }}
 
 {{- define "waystation.check.auth" -}}
 {{- with include "waystation.auth" . | fromYaml }}
-{{- if and (not .enabled) (or .existingSecret .secondary .url .keys .discovery .issuer .audience .audienceClaim .httpNetworks .services) }}
+{{- if and (not .enabled) (or .existingSecret .secondary .url .keys .discovery .issuer .audience .audienceClaim .httpNetworks (without .services "none")) }}
 - auth.enabled: the relay would be open to everybody; set it to true, or remove the other values of auth
+{{- end }}
+{{- if and (has "none" .services) (or .enabled (without .services "none")) }}
+- auth.services: none admits everybody; remove it, or remove auth.enabled and the other values of auth
 {{- end }}
 {{- if and .secondary (not .hasSecret) }}
 - auth.secondary: there is no secret to replace; remove it, or set auth.existingSecret

@@ -8,8 +8,8 @@
 {{- end -}}
 
 {{- define "waystation.checkGroup" -}}
-{{- $checks := list "name" "settings" "federation" "storage" "postgres" "memory" "scaling" "services" "clients" "tls" "auth" "webPush" "turn" "operators" "merge" -}}
-{{- $checks = concat $checks (list "liveSecrets" "liveRetiredSecrets" "liveClaims" "liveSelector" "liveName" "liveNodes" "liveStoppedNodes" "liveMovingIn" "liveMovingOut" "livePorts") -}}
+{{- $checks := list "name" "settings" "locks" "federation" "storage" "postgres" "memory" "scaling" "services" "clients" "tls" "auth" "webPush" "turn" "operators" "merge" -}}
+{{- $checks = concat $checks (list "liveSecrets" "liveAuth" "liveClaims" "liveSelector" "liveName" "liveNodes" "liveStoppedNodes" "liveMovingIn" "liveMovingOut" "livePorts") -}}
 {{- range $checks }}{{ include (printf "waystation.check.%s" .) $ }}{{ end -}}
 {{- end -}}
 
@@ -64,7 +64,7 @@ RELAY_GOSSIP_ADDR: set listenHost instead
 RELAY_GRPC_ADDR: set listenHost instead
 RELAY_KUBERNETES_ACCOUNT_DIR: set evacuationTimeoutSeconds instead
 RELAY_KUBERNETES_EPHEMERAL: it follows persistence.enabled
-RELAY_LISTEN_ADDR: set listenHost, and service.port for the port, instead
+RELAY_LISTEN_ADDR: set listenHost, service.port for the port, or tls.allowPlain instead
 RELAY_METRICS_ADDR: set listenHost instead
 RELAY_METRICS_TOKEN: put it into a Secret, and name that in metrics.existingSecret
 RELAY_NODE_ID: remove it, each node has the name of its pod
@@ -102,6 +102,17 @@ RELAY_WEB_PUSH_KEY_FILE: set webPush.existingSecret instead
 {{- range $name, $value := .Values.settings }}
 {{- with get $owned $name }}
 - settings.{{ $name }}: {{ . }}
+{{- end }}
+{{- end }}
+{{- end -}}
+
+{{/* The chart leaves out an empty setting, so the relay would not learn that its lock was lost on the way. */}}
+{{- define "waystation.check.locks" -}}
+{{- $locks := list "RELAY_FEDERATION_PINS" "RELAY_METRICS_TOKEN_FILE" "RELAY_TURN_USERS_FILE" -}}
+{{- $locks = concat $locks (list "RELAY_P2P_RESERVATION_PEERS" "RELAY_P2P_RESERVATION_PEERS_FILE") -}}
+{{- range $name, $value := .Values.settings }}
+{{- if and (has $name $locks) (not (include "waystation.text" $value | replace "," "" | trim)) }}
+- settings.{{ $name }}: it is empty, which would leave open what it is to close; give it a value, or remove it
 {{- end }}
 {{- end }}
 {{- end -}}

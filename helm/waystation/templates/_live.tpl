@@ -29,20 +29,41 @@
 {{- if lookup "apps/v1" "StatefulSet" .Release.Namespace "" }}true{{ end -}}
 {{- end -}}
 
-{{/* With extraObjects, a missing Secret may still come. */}}
+{{/*
+The chart generates a Secret only as a whole, and only if no node uses it yet: with a new value, the nodes that restart would
+refuse the others. With extraObjects, any other Secret may still come.
+*/}}
 {{- define "waystation.check.liveSecrets" -}}
-{{- if and (include "waystation.seesCluster" .) (not .Values.extraObjects) }}
+{{- if include "waystation.seesCluster" . }}
+{{- $volumes := include "waystation.liveStatefulSet" . | fromJson | dig "spec" "template" "spec" "volumes" list | toJson }}
 {{- range $value, $secret := include "waystation.secrets" . | fromYaml }}
-{{- if not $secret.generated }}
 {{- $live := lookup "v1" "Secret" $.Release.Namespace $secret.name }}
+{{- $where := printf "--namespace %s %s" $.Release.Namespace $secret.name }}
+{{- $create := print "kubectl create secret generic " $where }}
 {{- $missing := list }}
-{{- range $secret.keys }}{{ if not (hasKey ($live.data | default dict) .) }}{{ $missing = append $missing . }}{{ end }}{{ end }}
-{{- if and $live $missing }}
+{{- range $secret.keys }}
+{{- $create = printf "%s --from-file=%s=FILE" $create . }}
+{{- /* An empty secondary secret or list of roles admits nobody, which an operator may mean. */}}
+{{- $mayBeEmpty := regexMatch "-secondary-|^admin-roles$" . }}
+{{- $data := $live.data | default dict }}
+{{- if not (or (get $data .) (and $mayBeEmpty (hasKey $data .))) }}{{ $missing = append $missing . }}{{ end }}
+{{- end }}
+{{- if and $secret.generated $live }}
+{{- range $missing }}
+- {{ ternary (print (trimSuffix "existingSecret" $value) "secondary") $value (contains "-secondary-" .) }}: the Secret {{ $secret.name }} has no {{ . }}; add it:
+  new=$(openssl rand -hex 24) && kubectl patch secret {{ $where }} --patch "{\"stringData\": {\"{{ . }}\": \"$new\"}}"
+{{- end }}
+{{- else if $secret.generated }}
+{{- if contains (printf "\"name\":%q" $secret.name) $volumes }}
+- {{ $value }}: the nodes use the Secret {{ $secret.name }}, which is gone; create it again, with its old values if you have them:
+  {{ $create }}
+{{- end }}
+{{- else if and $missing (not $.Values.extraObjects) }}
+{{- if $live }}
 - {{ $value }}: the Secret {{ $secret.name }} has no {{ join ", " $missing }}; add it
-{{- else if $missing }}
+{{- else }}
 - {{ $value }}: there is no Secret {{ $secret.name }}; create it first:
-  kubectl create secret generic --namespace {{ $.Release.Namespace }} {{ $secret.name }}
-  {{- range $secret.keys }} --from-file={{ . }}=FILE{{ end }}
+  {{ $create }}
 {{- end }}
 {{- end }}
 {{- end }}
@@ -50,21 +71,15 @@
 {{- end -}}
 
 {{/*
-Helm removes no key from a generated Secret. A secondary key that no pod mounts may therefore be the secret that was replaced
-last, and must not become the next one.
+Helm forgets the `--set` options of an earlier upgrade. A node that has lost its key for tokens refuses to start, but only if
+its volume or another node remembers that tokens were required. What `envFrom` brings cannot be seen here.
 */}}
-{{- define "waystation.check.liveRetiredSecrets" -}}
-{{- $volumes := include "waystation.liveStatefulSet" . | fromJson | dig "spec" "template" "spec" "volumes" list }}
-{{- range $value, $secret := include "waystation.secrets" . | fromYaml }}
-{{- if and $volumes $secret.generated }}
-{{- $live := lookup "v1" "Secret" $.Release.Namespace $secret.name }}
-{{- range rest $secret.keys }}
-{{- if and (hasKey ($live.data | default dict) .) (not (contains (quote .) (toJson $volumes))) }}
-- {{ trimSuffix "existingSecret" $value }}secondary: {{ . }} of the Secret {{ $secret.name }} is left from the last replacement; remove it first:
-  kubectl patch secret --namespace {{ $.Release.Namespace }} {{ $secret.name }} --patch '{"data": {"{{ . }}": null}}'
-{{- end }}
-{{- end }}
-{{- end }}
+{{- define "waystation.check.liveAuth" -}}
+{{- $key := "\"(RELAY_AUTH_SECRET|RELAY_AUTH_SECRET_FILE|RELAY_AUTH_JWKS|RELAY_AUTH_ISSUER)\"" }}
+{{- $live := include "waystation.liveStatefulSet" . | fromJson | dig "spec" "template" "spec" "containers" list | toJson }}
+{{- $wanted := list (include "waystation.env" . | fromYamlArray) .Values.merge | toJson }}
+{{- if and (regexMatch $key $live) (not (regexMatch (print $key "|\"envFrom\"") $wanted)) (not (has "none" (.Values.auth.services | default list))) }}
+- auth.enabled: the nodes require tokens, and these values would admit everybody; set it to true, or set auth.services={none}
 {{- end }}
 {{- end -}}
 

@@ -168,14 +168,25 @@ volumes:
     projected:
       defaultMode: 0440
       sources:
-        {{- range include "waystation.secrets" . | fromYaml }}
+        {{- range $secret := include "waystation.secrets" . | fromYaml }}
+        {{- /* Running nodes reload these. If a deleted key were required, the kubelet would keep all files as they are. */}}
+        {{- $revocable := list "auth-secondary-secret" "admin-secondary-token" }}
         - secret:
             name: {{ quote .name }}
             items:
-              {{- $folder := .folder | default "" }}
               {{- range .keys }}
-              - {key: {{ . }}, path: {{ $folder }}{{ . }}}
+              {{- if not (has . $revocable) }}
+              - {key: {{ . }}, path: {{ $secret.folder | default "" }}{{ . }}}
               {{- end }}
+              {{- end }}
+        {{- range .keys }}
+        {{- if has . $revocable }}
+        - secret:
+            name: {{ quote $secret.name }}
+            optional: true
+            items: [{key: {{ . }}, path: {{ . }}}]
+        {{- end }}
+        {{- end }}
         {{- end }}
         {{- if (include "waystation.auth" . | fromYaml).keys }}
         - configMap:

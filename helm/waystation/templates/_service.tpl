@@ -17,3 +17,13 @@ loadBalancerSourceRanges: {{ toJson . }}
 ipFamilyPolicy: {{ . }}
 {{- end }}
 {{- end -}}
+
+{{/* The port of a Service for clients without TLS. */}}
+{{- define "waystation.plainPort" -}}
+- name: http
+  port: {{ int .Values.service.port }}
+  targetPort: http
+  {{- with .Values.service.appProtocol }}
+  appProtocol: {{ . }}
+  {{- end }}
+{{- end -}}

@@ -64,8 +64,11 @@ RELAY_KUBERNETES_ACCOUNT_DIR: /etc/waystation/kubernetes
 RELAY_KUBERNETES_EPHEMERAL: "true"
 {{- end }}
 {{- end }}
-RELAY_LISTEN_ADDR: {{ printf "%s:8080" $host | quote }}
 {{- with include "waystation.tls" . | fromYaml }}
+{{- /* A node with TLS serves clients on its plain port only if that port's address is set. */}}
+{{- if .servesPlain }}
+RELAY_LISTEN_ADDR: {{ printf "%s:8080" $host | quote }}
+{{- end }}
 {{- if .enabled }}
 RELAY_TLS_LISTEN_ADDR: {{ printf "%s:%d" $host (int .containerPort) | quote }}
 RELAY_TLS_DOMAINS: {{ include "waystation.text" .domains | quote }}

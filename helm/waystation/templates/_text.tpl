@@ -8,7 +8,7 @@
 {{- join "," $items -}}
 {{- else if and (kindIs "float64" .) (eq (floor .) .) -}}
 {{- printf "%.0f" . -}}
-{{- else -}}
+{{- else if not (kindIs "invalid" .) -}}
 {{- toString . | trim -}}
 {{- end -}}
 {{- end -}}

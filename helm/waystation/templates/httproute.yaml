@@ -18,7 +18,7 @@ spec:
       timeouts: {{ toJson . }}
       {{- end }}
       backendRefs:
-        - name: {{ include "waystation.fullname" $ }}
+        - name: {{ (include "waystation.tls" $ | fromYaml).plainService }}
           port: {{ int $.Values.service.port }}
 {{- end }}
 {{- end }}

@@ -26,7 +26,7 @@ spec:
             pathType: Prefix
             backend:
               service:
-                name: {{ include "waystation.fullname" $ }}
+                name: {{ (include "waystation.tls" $ | fromYaml).plainService }}
                 port: {name: http}
       {{- with . }}
       host: {{ . | quote }}

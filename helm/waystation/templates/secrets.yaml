@@ -1,22 +1,20 @@
 {{- /*
 Secrets that nobody gave. They are hooks, so that they belong to no revision, and a rollback cannot bring back a secret that
-was replaced. Helm replaces a hook as a whole, so one is rendered only if a key is missing, and with all that it has now.
+was replaced. Helm deletes a hook's object before it creates it, whatever its resource policy says, so a Secret that exists
+is never rendered. The check `liveSecrets` asks the operator for a key that it lacks.
 */ -}}
 {{- range include "waystation.secrets" . | fromYaml }}
-{{- if and .generated (include "waystation.seesCluster" $) }}
-{{- $live := lookup "v1" "Secret" $.Release.Namespace .name }}
-{{- $missing := dict }}
-{{- range .keys }}{{ if not (dig "data" . "" $live) }}{{ $_ := set $missing . (randAlphaNum 48 | b64enc) }}{{ end }}{{ end }}
-{{- if $missing }}
+{{- if and .generated (include "waystation.seesCluster" $) (not (lookup "v1" "Secret" $.Release.Namespace .name)) }}
 {{- $annotations := dict "helm.sh/hook" "pre-install,pre-upgrade" "helm.sh/resource-policy" "keep" }}
-{{- $_ := merge $annotations (dig "metadata" "annotations" dict $live) }}
 ---
 apiVersion: v1
 kind: Secret
 metadata:
-  {{- include "waystation.metadata" (dict "root" $ "name" .name "annotations" $annotations "labels" (dig "metadata" "labels" dict $live)) | nindent 2 }}
+  {{- include "waystation.metadata" (dict "root" $ "name" .name "annotations" $annotations) | nindent 2 }}
 type: Opaque
-data: {{ merge $missing (dig "data" dict $live) | toJson }}
-{{- end }}
+data:
+  {{- range .keys }}
+  {{ . }}: {{ randAlphaNum 48 | b64enc | quote }}
+  {{- end }}
 {{- end }}
 {{- end }}

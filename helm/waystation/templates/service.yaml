@@ -1,3 +1,4 @@
+{{- $tls := include "waystation.tls" . | fromYaml -}}
 apiVersion: v1
 kind: Service
 metadata:
@@ -7,16 +8,12 @@ spec:
   selector:
     {{- include "waystation.selectorLabels" . | nindent 4 }}
   ports:
-    - name: http
-      port: {{ int .Values.service.port }}
-      targetPort: http
-      {{- with .Values.service.appProtocol }}
-      appProtocol: {{ . }}
-      {{- end }}
+    {{- if $tls.listsPlain }}
+    {{- include "waystation.plainPort" . | nindent 4 }}
       {{- if and .Values.service.nodePort (ne .Values.service.type "ClusterIP") }}
       nodePort: {{ int .Values.service.nodePort }}
       {{- end }}
-    {{- $tls := include "waystation.tls" . | fromYaml }}
+    {{- end }}
     {{- if $tls.enabled }}
     - name: tls
       port: {{ int $tls.port }}

@@ -2,7 +2,11 @@
 # just been installed. Helm does not uninstall the pods of tests, so only one that has failed stays.
 {{- $hook := dict "helm.sh/hook" "test" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
 {{- $_ := set $hook "helm.sh/hook-output-log-policy" "hook-failed" }}
-{{- $command := list "waystation" "health" "--ready" "--wait=60" (printf "http://%s:%d" (include "waystation.fullname" .) (int .Values.service.port)) }}
+{{- $command := list "waystation" "health" "--ready" "--wait=60" }}
+{{- /* The TLS port is not asked, because its certificate is for a public name, and may not have been issued yet. */}}
+{{- with include "waystation.tls" . | fromYaml }}
+{{- if .servesPlain }}{{ $command = append $command (printf "http://%s:%d" .plainService (int $.Values.service.port)) }}{{ end }}
+{{- end }}
 {{- range $group := include "waystation.groups" . | fromYamlArray }}
 {{- range until (int .fewest) }}
 {{- $command = append $command (printf "http://%s-%d.%s:9090/problems" $group.name . (include "waystation.headless" $)) }}
