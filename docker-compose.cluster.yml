@@ -39,30 +39,38 @@ x-settings: &settings
   # A profile cannot change other services, so deploy/compose/postgres.env sets these with it.
   RELAY_STORAGE_BACKEND: ${NODES_STORAGE_BACKEND:-}
   RELAY_POSTGRES_URL_FILE: ${NODES_POSTGRES_URL_FILE:-}
+  # A name without a value is passed only if the shell or .env sets it. Never give a lock an empty default: a node takes
+  # that for a secret that was lost on the way, and does not start.
+  #
   # Clients need a token if there is a secret, as with deploy/compose/auth.env, an issuer or a JWK Set.
-  RELAY_AUTH_SECRET_FILE: ${NODES_AUTH_SECRET_FILE:-}
+  RELAY_AUTH_SECRET:
+  RELAY_AUTH_SECRET_FILE:
+  RELAY_AUTH_SECONDARY_SECRET:
+  # An .env from before 0.6.0 names its first secret in another way. With only the second, a node refuses to start.
   RELAY_AUTH_SECONDARY_SECRET_FILE: ${NODES_AUTH_SECONDARY_SECRET_FILE:-}
-  RELAY_AUTH_JWKS: ${RELAY_AUTH_JWKS:-}
-  RELAY_AUTH_AUDIENCE: ${RELAY_AUTH_AUDIENCE:-}
-  RELAY_AUTH_AUDIENCE_CLAIM: ${RELAY_AUTH_AUDIENCE_CLAIM:-}
-  RELAY_AUTH_ISSUER: ${RELAY_AUTH_ISSUER:-}
-  RELAY_AUTH_DISCOVERY: ${RELAY_AUTH_DISCOVERY:-}
-  RELAY_AUTH_HTTP_NETWORKS: ${RELAY_AUTH_HTTP_NETWORKS:-}
-  RELAY_AUTH_SERVICES: ${RELAY_AUTH_SERVICES:-}
-  RELAY_SERVICES: ${RELAY_SERVICES:-}
+  RELAY_AUTH_JWKS:
+  RELAY_AUTH_AUDIENCE:
+  RELAY_AUTH_AUDIENCE_CLAIM:
+  RELAY_AUTH_ISSUER:
+  RELAY_AUTH_DISCOVERY:
+  RELAY_AUTH_HTTP_NETWORKS:
+  RELAY_AUTH_SERVICES:
+  RELAY_SERVICES:
+  RELAY_P2P_RESERVATION_PEERS:
+  RELAY_TURN_SECRET:
+  RELAY_TURN_P2P_CREDENTIALS:
+  RELAY_METRICS_TOKEN:
+  RELAY_PUBLIC_METRICS:
   # The contact switches Web Push on, and deploy/compose/push.env gives both regions one key.
-  RELAY_WEB_PUSH_CONTACT: ${RELAY_WEB_PUSH_CONTACT:-}
+  RELAY_WEB_PUSH_CONTACT:
   RELAY_WEB_PUSH_KEY_FILE: ${NODES_WEB_PUSH_KEY_FILE:-}
-  RELAY_WEB_PUSH_ALLOWED_NETWORKS: ${RELAY_WEB_PUSH_ALLOWED_NETWORKS:-}
-  RELAY_WEB_PUSH_PROXY_HOSTS: ${RELAY_WEB_PUSH_PROXY_HOSTS:-}
-  # The default of 60 a minute would refuse most of what `waystation bench vault` sends.
-  RELAY_VAULT_RATE_LIMIT: ${RELAY_VAULT_RATE_LIMIT:-1000000}
-  RELAY_OTLP_ENDPOINT: ${RELAY_OTLP_ENDPOINT:-}
+  RELAY_WEB_PUSH_ALLOWED_NETWORKS:
+  RELAY_WEB_PUSH_PROXY_HOSTS:
+  RELAY_VAULT_RATE_LIMIT:
+  RELAY_OTLP_ENDPOINT:
   RELAY_TRACE_SAMPLE_RATIO: ${RELAY_TRACE_SAMPLE_RATIO:-0.1}
   # Caddy's own address: whoever else says where a client comes from is not believed.
   RELAY_TRUSTED_PROXIES: ${SUBNET:-10.203.7}.200
-  # Caddy passes on a client's own `Forwarded`.
-  RELAY_CLIENT_IP_HEADER: X-Forwarded-For
 
 x-eu: &eu
   <<: *settings

@@ -9,8 +9,10 @@ x-node: &node
 
 x-settings: &settings
   RELAY_TLS_DOMAINS: ${SITE:?set SITE to the name of this machine}
-  RELAY_ACME_DIRECTORY: ${RELAY_ACME_DIRECTORY:-}
-  RELAY_ACME_EMAIL: ${RELAY_ACME_EMAIL:-}
+  RELAY_ACME_DIRECTORY:
+  RELAY_ACME_EMAIL:
+  # The plain port is published only on the host's loopback address, but to a node the host is another machine.
+  RELAY_LISTEN_ADDR: 0.0.0.0:8080
 
 services:
   eu-1:

@@ -12,6 +12,8 @@ x-node: &node
 x-settings: &settings
   RELAY_TLS_CERT: /tls/tls.crt
   RELAY_TLS_KEY: /tls/tls.key
+  # The plain port is published only on the host's loopback address, but to a node the host is another machine.
+  RELAY_LISTEN_ADDR: 0.0.0.0:8080
 
 services:
   eu-1:

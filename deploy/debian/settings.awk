@@ -3,6 +3,8 @@
 BEGIN {
     FS = " *\\| *"
     print "# Settings of Waystation, read when the relay starts. A line that is commented out shows the default; \"\" is unset."
+    print "# Uncomment only what you change: some defaults follow from other settings, and the relay does not start"
+    print "# with a secret or another lock that is set but empty."
     print "#"
     print "#   sudo waystation check-config --config /etc/waystation/waystation.toml   # names every error"
     print "#   sudo systemctl restart waystation                                       # drains first"

@@ -19,13 +19,15 @@ EU = {"eu-1": "127.0.0.1:8081", "eu-2": "127.0.0.1:8082", "eu-3": "127.0.0.1:808
 US = {"us-1": "127.0.0.1:8084", "us-2": "127.0.0.1:8085"}
 NODES = EU | US
 READY_SECONDS = 20
+# The default rate would refuse most of what `waystation bench vault` sends.
+VARIABLES = {"SUBNET": SUBNET, "RELAY_VAULT_RATE_LIMIT": "1000000"}
 
 
 async def compose(*arguments, **variables):
     """Runs Compose on the cluster, with further variables for its files. Clients go on meanwhile."""
     program = ["docker-compose"] if shutil.which("docker-compose") else ["docker", "compose"]
     command = [*program, "--project-name", PROJECT, "--file", ROOT / "docker-compose.cluster.yml", *arguments]
-    return await asyncio.to_thread(run, *command, env=os.environ | {"SUBNET": SUBNET} | variables)
+    return await asyncio.to_thread(run, *command, env=os.environ | VARIABLES | variables)
 
 
 def execute(node, *command):

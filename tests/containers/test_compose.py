@@ -275,3 +275,35 @@ async def test_admission_and_push_work_in_both_regions(tmp_path):
     docker("run", "--rm", "--volume", f"{PROJECT}_secrets:/secrets", "busybox:1.37", "sh", "-c", write)
     until("the second secret is accepted", lambda: ask_with(second), 20)
     assert ask_with(token)
+
+
+async def test_a_lost_secret_does_not_open_a_node(tmp_path):
+    """A node takes its secret from .env. If that is empty or missing, it starts only when it is told to be open."""
+    secret, env = secrets.token_hex(32), tmp_path / "env"
+    token = jwt.encode({"sub": "bob", "exp": int(time.time()) + 600}, secret)
+
+    async def start_with(lines: str) -> None:
+        env.write_text((FILES / "postgres.env").read_text() + lines)
+        await compose("--env-file", env, "up", "--detach", "--no-deps", "us-1")
+
+    async def refuses(lines: str, reason: str) -> None:
+        await start_with(lines)
+        node = (await compose("ps", "--all", "--quiet", "us-1")).strip()
+        await asyncio.to_thread(until, f"the node refuses {lines!r}", lambda: inspect(node)["State"]["ExitCode"] == 64)
+        assert reason in last_words(node, 20)
+
+    await start_with(f"RELAY_AUTH_SECRET={secret}")
+    await ready("us-1")
+    assert loopback.get(NODES["us-1"], f"/pubkey?access_token={token}")
+    with pytest.raises(HTTPError):
+        loopback.get(NODES["us-1"], "/pubkey")
+
+    await refuses("RELAY_AUTH_SECRET=", "is set but empty")
+    await refuses("", "RELAY_AUTH_SERVICES=none")
+    await start_with("RELAY_AUTH_SERVICES=none")
+    await ready("us-1")
+    assert loopback.get(NODES["us-1"], "/pubkey")
+
+    # The .env of 0.5.0, whose stores do not remember that they have required tokens.
+    earlier = "NODES_AUTH_SECRET_FILE=/secrets/auth\nNODES_AUTH_SECONDARY_SECRET_FILE=/secrets/auth-secondary"
+    await refuses(earlier, "RELAY_AUTH_SECRET")

@@ -77,10 +77,23 @@ def test_limits_are_reloaded_as_the_manual_says(machine):
     assert "RELAY_RATE_LIMIT" in machine.run("waystation", "admin", "reload")
 
 
-def test_the_settings_file_may_be_missing(machine):
+def test_the_settings_file_may_be_empty_but_not_missing(machine):
+    machine.run("systemctl", "stop", "waystation")
     machine.run("rm", SETTINGS)
-    machine.run("systemctl", "restart", "waystation")
+    assert not machine.succeeds("systemctl", "start", "waystation")
+    assert unit(machine, "MainPID") == "0"
+    machine.configure("")
     machine.await_relay()
+
+
+def test_only_root_and_the_service_are_operators(machine):
+    """The node has to learn who owns a socket from inside its sandbox."""
+    def is_operator(user: str) -> bool:
+        admin = ("runuser", "-u", user, "--", "waystation", "admin")
+        assert "in service" in machine.run(*admin, "status")
+        return machine.succeeds(*admin, "reload")
+
+    assert [is_operator(user) for user in ("root", "waystation", "nobody")] == [True, True, False]
 
 
 def test_a_wrong_configuration_is_not_tried_again(machine):

@@ -1,4 +1,4 @@
-"""The settings file that the package installs: complete, and accepted with any of its lines in force."""
+"""The settings file that the package installs: complete, and accepted with any line in force but an empty lock."""
 
 import os
 import re
@@ -9,9 +9,9 @@ from functools import partial
 import pytest
 
 COMMENTED_OUT = re.compile(r"^#([a-z0-9_]+ = .*)$", re.MULTILINE)
-# An empty key is accepted with a warning, because it may be a secret that a template has failed to fill in.
-OPEN_RELAY = "OK\nwarning: {} is set but empty, so admission is off and anybody may use this relay"
-KEYS = ["auth_secret", "auth_secret_file", "auth_jwks", "auth_issuer"]
+# An empty lock may be a secret that a template has failed to fill in. These are some of them.
+LOCKS = {"auth_secret", "auth_jwks", "auth_issuer", "cluster_secret", "metrics_token", "p2p_reservation_peers"}
+EMPTY = "is set but empty"
 
 
 def verdict(relay, settings: str) -> str:
@@ -37,13 +37,13 @@ def test_it_has_every_setting_once(relay, shipped):
     assert names == re.findall(r"^\| `(RELAY_\w+)`", relay("settings").stdout, re.MULTILINE)
 
 
-def test_each_line_may_be_put_in_force(relay, shipped):
+def test_all_lines_but_empty_locks_may_be_put_in_force(relay, shipped):
     lines = COMMENTED_OUT.findall(shipped)
     with ThreadPoolExecutor(os.cpu_count()) as threads:
         verdicts = dict(zip(lines, threads.map(partial(verdict, relay), lines)))
-    warned = {f'{key} = ""': OPEN_RELAY.format(key) for key in KEYS}
-    assert {line: said for line, said in verdicts.items() if said != "OK"} == warned
-
-
-def test_all_lines_may_be_put_in_force(relay, shipped):
-    assert verdict(relay, COMMENTED_OUT.sub(r"\1", shipped)) == OPEN_RELAY.format("auth_secret")
+    locks = {line for line, said in verdicts.items() if line.endswith('""') and EMPTY in said and "OK" not in said}
+    assert {f'{name} = ""' for name in LOCKS} <= locks
+    # Services that need a token are a lock without a key.
+    others = [line for line in lines if line not in locks and not line.startswith("auth_services")]
+    assert {line: verdicts[line] for line in others if verdicts[line] != "OK"} == {}
+    assert verdict(relay, "\n".join(others)) == "OK"
