@@ -93,7 +93,8 @@ impl Plan {
         let sources = PathBuf::from(env::var("DEP_ROCKSDB_CARGO_MANIFEST_DIR")?);
         let is_optimised = env::var("PROFILE")? == "release";
         let is_linux = env::var("CARGO_CFG_TARGET_OS")? == "linux";
-        let is_x86 = env::var("CARGO_CFG_TARGET_ARCH")? == "x86_64";
+        let architecture = env::var("CARGO_CFG_TARGET_ARCH")?;
+        let is_x86 = architecture == "x86_64";
 
         let mut tools = cc::Build::new();
         tools.cpp(true).debug(false).opt_level(0).warnings(false).flags(FLAGS.split_whitespace());
@@ -101,6 +102,10 @@ impl Plan {
         if is_x86 && !is_linux {
             // Every Intel Mac has the instructions for CRC-32C.
             tools.flag("-march=x86-64-v2");
+        }
+        if architecture == "aarch64" && is_linux {
+            // As in RocksDB's Makefile. It uses these instructions for CRC-32C only if it finds them at run time.
+            tools.flag("-march=armv8-a+crc+crypto");
         }
 
         let list = fs::read_to_string(sources.join("rocksdb_lib_sources.txt"))?;
