@@ -29,3 +29,5 @@ done
     fail "the small client must not need the crates above"
 ! crates --package waystation-store --edges no-dev | grep -E '^libp2p(-core)? ' ||
     fail "config and store may use the keys of libp2p, but not its network stack"
+! grep -E '^governor .*[ ,]quanta(,|$)' <<<"$all" ||
+    fail "rate limits must use the kernel's monotonic clock, because the processor's cycle counter can step back"

@@ -6,15 +6,15 @@ use std::hash::Hash;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use governor::clock::{Clock, DefaultClock, MonotonicClock, Reference};
+use governor::clock::{Clock, DefaultClock, Reference};
 use governor::middleware::NoOpMiddleware;
 use governor::nanos::Nanos;
+use governor::state::StateStore;
 use governor::state::keyed::ShrinkableKeyedStateStore;
-use governor::state::{InMemoryState, NotKeyed, StateStore};
-use governor::{Quota, RateLimiter};
+use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
 use parking_lot::Mutex;
 
 use waystation_domain::address::AddressKey;
@@ -68,7 +68,8 @@ impl DigestKey {
         Self::of(&[b"subject", name.as_bytes()])
     }
 
-    /// The digest of the clients at an address that have neither.
+    /// The plain hash of an address, which anybody can reverse by trying them all. Store and show only the digests of
+    /// [`AddressDigests`](crate::address_digests::AddressDigests).
     #[must_use]
     pub fn of_address(address: AddressKey) -> Self {
         Self::of(&[b"address", format!("{address:?}").as_bytes()])
@@ -237,7 +238,7 @@ impl<K: LimitKey, C: Clock> Rate<K, C> {
 /// Limits the messages of one connection, or the work of one node. It has 40 bytes, to keep idle connections small.
 #[derive(Debug)]
 pub struct ConnectionLimiter {
-    limiter: RateLimiter<NotKeyed, InMemoryState, MonotonicClock, NoOpMiddleware<Instant>>,
+    limiter: DefaultDirectRateLimiter,
 }
 
 impl ConnectionLimiter {
@@ -250,7 +251,7 @@ impl ConnectionLimiter {
     /// Returns a limiter of `most` messages in `time`, which may all be sent at once.
     #[must_use]
     pub fn with_period(most: NonZeroU32, time: Duration) -> Self {
-        Self { limiter: RateLimiter::direct_with_clock(quota(most, time), MonotonicClock) }
+        Self { limiter: RateLimiter::direct(quota(most, time)) }
     }
 
     /// Takes one message from the budget; false if it is used up.
