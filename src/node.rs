@@ -27,6 +27,7 @@
 //! # }
 //! ```
 
+mod address_keys;
 mod agreements;
 mod backup_space;
 mod blocks;
@@ -36,6 +37,7 @@ mod compaction;
 mod data_dir;
 mod database;
 mod database_watch;
+mod doors;
 mod drain;
 mod error;
 mod evacuation;
@@ -51,12 +53,14 @@ mod move_in;
 mod noise_key;
 mod open_files;
 mod ports;
+mod private_files;
 mod problems;
 mod process;
 mod record_count;
 mod record_sweep;
 mod reload;
 mod replaced_relays;
+mod required_tokens;
 mod scale_down;
 mod serving;
 mod settings;
@@ -153,6 +157,8 @@ pub struct Node {
     left_database: Option<last_database::LeftDatabase>,
     /// The records from before a restore, if they have yet to be merged.
     former_records: Option<former_records::FormerRecords>,
+    /// Whether clients need tokens, or whether the node must stop if its cluster asks for them.
+    tokens: required_tokens::RequiredTokens,
 }
 
 impl Node {
@@ -163,7 +169,9 @@ impl Node {
     /// # Errors
     /// [`StartError`].
     pub async fn start(config: &Config) -> Result<Self, StartError> {
-        let node = Self::open(&LiveSettings::new(config)).await?;
+        let mut config = config.clone();
+        data_dir::open(&mut config);
+        let node = Self::open(&LiveSettings::new(&config)).await?;
         if let Err(error) = node.join().await {
             node.abort().await;
             return Err(error);
@@ -189,11 +197,26 @@ impl Node {
         opened
     }
 
+    /// Prepares the node to serve, unless its cluster requires tokens and it has no key. Clients wait until then.
+    async fn join(&self) -> Result<(), StartError> {
+        tokio::select! {
+            biased;
+            error = self.tokens.missed(&self.membership) => return Err(error),
+            prepared = self.prepare() => prepared?,
+        }
+        self.tokens.joined();
+        self.joining.end();
+        Ok(())
+    }
+
     /// Waits for the other nodes of the cluster if there are seeds, completes the store from those that the node had
     /// before, and catches up with other regions.
-    async fn join(&self) -> Result<(), StartError> {
+    async fn prepare(&self) -> Result<(), StartError> {
         if let Some(timeout) = self.join_timeout {
-            self.membership.wait_for_nodes(timeout).await?;
+            tokio::select! {
+                joined = self.membership.wait_for_nodes(timeout) => joined?,
+                superseded = self.membership.superseded() => return Err(superseded.into()),
+            }
         }
         if let Some(database) = &self.left_database {
             database.leave(&self.cluster).await?;
@@ -210,15 +233,15 @@ impl Node {
         if let Some(catch_up) = &self.catch_up {
             catch_up.run(&self.supervisor).await;
         }
-        self.joining.end();
         Ok(())
     }
 
-    /// Waits until a task on which the node depends has failed, or another process runs under this node's id. Returns
-    /// the reason.
+    /// Waits until a task on which the node depends has failed, another process runs under this node's id, or the node
+    /// finds that its cluster requires tokens for which it has no key. Returns the reason. Stop the node then.
     pub async fn failed(&self) -> String {
         tokio::select! {
             reason = self.supervisor.failed() => reason,
+            error = self.tokens.missed(&self.membership) => error.to_string(),
             superseded = self.membership.superseded() => superseded.to_string(),
         }
     }

@@ -18,7 +18,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Warns once a minute while the largest blob would be refused, and deleting backups would make room. Runs forever.
 pub fn watch(config: &Config, store: Arc<RocksStore>) -> impl Future<Output = ()> + Send + use<> {
     // A restore puts the former store into the data directory.
-    let roots = [config.admin.backups.clone(), config.data_dir.clone()];
+    let roots = [config.admin.backups.clone(), config.data_dir.to_path_buf()];
     async move {
         loop {
             let needed = store.reserve_bytes().saturating_add(MAX_BODY_BYTES as u64);

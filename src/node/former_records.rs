@@ -21,6 +21,7 @@ use waystation_config::Config;
 use waystation_domain::mailbox::MailboxKey;
 use waystation_mailbox::MailboxService;
 use waystation_platform::backoff::Backoff;
+use waystation_platform::directory::Directory;
 use waystation_platform::time;
 use waystation_store::{Record, RecordKind, Records, ReplacedStore, StoreError, Write, backup};
 
@@ -36,7 +37,7 @@ const SAVED: &[u8] = b"lease/former/";
 
 /// The former records that a starting node has found.
 pub struct FormerRecords {
-    data_dir: PathBuf,
+    data_dir: Directory,
     replaced: Vec<PathBuf>,
     records: Arc<dyn Records>,
     cluster: Cluster,
@@ -100,7 +101,7 @@ impl FormerRecords {
         // Another node of the database may have merged some of them.
         self.cluster.records.load_blocks().await?;
         if is_complete {
-            backup::set_merged(&self.data_dir);
+            backup::set_merged(self.data_dir.path());
         }
         Ok(())
     }

@@ -78,7 +78,7 @@ pub fn generation(config: &Config) -> Result<Generation, IdentityError> {
     };
     let next = now.max(last.saturating_add(1).min(now.saturating_add(MAX_LEAD)));
     let unfinished = format!(".{GENERATION_FILE}");
-    file::write_private(&config.data_dir, GENERATION_FILE, &unfinished, next.to_string().as_bytes()).map_err(failed)?;
+    config.data_dir.write_private(GENERATION_FILE, &unfinished, next.to_string().as_bytes()).map_err(failed)?;
     Ok(Generation(next))
 }
 
@@ -137,7 +137,7 @@ fn read_or_write(config: &Config, name: &str, setting: &'static str, new_id: &st
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed(error)),
         _ => {}
     }
-    file::write_private(&config.data_dir, name, &format!(".{name}"), new_id.as_bytes()).map_err(failed)?;
+    config.data_dir.write_private(name, &format!(".{name}"), new_id.as_bytes()).map_err(failed)?;
     new_id.parse().map_err(damaged)
 }
 

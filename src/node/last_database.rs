@@ -2,7 +2,6 @@
 //! one, or to none.
 
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +11,7 @@ use super::{StartError, settings};
 use waystation_cluster::Cluster;
 use waystation_config::{Config, StorageBackend};
 use waystation_domain::ids::StoreId;
+use waystation_platform::directory::Directory;
 use waystation_platform::file;
 use waystation_store::data_dir::LAST_DATABASE;
 use waystation_store::{LastUse, PostgresStore, Tenant};
@@ -45,7 +45,7 @@ fn read(config: &Config) -> io::Result<LastUse> {
 
 /// The database of a node's last run, which its settings no longer select.
 pub struct LeftDatabase {
-    data_dir: PathBuf,
+    data_dir: Directory,
     /// `None` if the file is damaged.
     store: Option<StoreId>,
 }
@@ -85,8 +85,8 @@ impl LeftDatabase {
 
 /// Deletes the file of a node that has been evacuated, or has left its database to others. Such a node may use any
 /// store, because it leaves no data behind that only it could reach.
-pub async fn release(data_dir: PathBuf) {
-    let remove = move || std::fs::remove_file(data_dir.join(LAST_DATABASE));
+pub async fn release(data_dir: Directory) {
+    let remove = move || data_dir.check().and_then(|()| std::fs::remove_file(data_dir.path().join(LAST_DATABASE)));
     if let Ok(Err(error)) = tokio::task::spawn_blocking(remove).await
         && error.kind() != io::ErrorKind::NotFound
     {
@@ -95,7 +95,7 @@ pub async fn release(data_dir: PathBuf) {
 }
 
 /// Rewrites the file whenever the store or its term changes.
-pub async fn remember(database: Arc<PostgresStore>, data_dir: PathBuf) {
+pub async fn remember(database: Arc<PostgresStore>, data_dir: Directory) {
     let (mut copy_state, mut kept) = (database.copy_state(), None::<LastUse>);
     while copy_state
         .wait_for(|copy_state| copy_state.as_ref().map(|(_, last_use)| last_use) != kept.as_ref())
@@ -107,10 +107,10 @@ pub async fn remember(database: Arc<PostgresStore>, data_dir: PathBuf) {
 }
 
 /// Writes the file and returns its contents; `None` if the node has not chosen a copy of its store yet.
-pub async fn save(database: &PostgresStore, data_dir: PathBuf) -> Option<LastUse> {
+pub async fn save(database: &PostgresStore, data_dir: Directory) -> Option<LastUse> {
     let (_, last_use) = database.copy_state().borrow().clone()?;
     let bytes = serde_json::to_vec(&last_use);
-    let write = move || file::write_private(&data_dir, LAST_DATABASE, &format!(".{LAST_DATABASE}"), &bytes?);
+    let write = move || data_dir.write_private(LAST_DATABASE, &format!(".{LAST_DATABASE}"), &bytes?);
     if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
         tracing::warn!(%error, "cannot write {LAST_DATABASE} in the data directory: check the disk");
     }

@@ -107,7 +107,9 @@ fn current_key(config: &Config, secret: &ClusterSecret, used: &[UsedKey]) -> Res
     }
     let key = StaticKey::from_private(rand::random())?;
     if is_on_disk {
-        file::write_private(&config.data_dir, FILE, UNFINISHED, &key.to_bytes())
+        config
+            .data_dir
+            .write_private(FILE, UNFINISHED, &key.to_bytes())
             .map_err(|source| NoiseKeyError::File { path: config.data_dir.join(FILE), source })?;
     }
     Ok(UsedKey { key, source: Source::File })

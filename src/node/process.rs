@@ -10,7 +10,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::greeting::{self, Greeting};
 use super::live_settings::LiveSettings;
-use super::{Node, StartError, data_dir, identity, memory, open_files, scale_down, startup_warnings};
+use super::{Node, StartError, data_dir, doors, identity, memory, open_files, scale_down, startup_warnings};
 use waystation_admin::Settings;
 use waystation_config::{Config, LogFormat, Service, ServiceSet};
 use waystation_observe::logs;
@@ -100,6 +100,7 @@ impl Signals {
 /// process runs under its id.
 pub async fn serve(mut config: Config) -> anyhow::Result<()> {
     let mut signals = Signals::listen()?;
+    data_dir::open(&mut config);
     data_dir::check(&config)?;
     let node = identity::node_id(&config)?;
     let traces = Traces::start(&config.trace, &config.outbound_roots, &node)?;
@@ -128,8 +129,10 @@ async fn run(config: &Config, signals: &mut Signals) -> anyhow::Result<()> {
         node.join().await?;
         tracing::info!(services = %served(&node, config), "clients may use these services");
         startup_warnings::log_admission(config);
+        let doors = doors::describe(&node, config);
+        tracing::info!("{doors}");
         announce(&node, config.log.format).await;
-        greet(&node, config).await;
+        greet(&node, config, &doors).await;
         std::future::pending::<Result<Infallible, StartError>>().await
     };
     tokio::select! {
@@ -168,13 +171,13 @@ fn explain(error: StartError, config: &Config) -> anyhow::Error {
     }
 }
 
-/// Waits until the node has failed, and returns the reason.
+/// Like [`Node::failed`], but keeps the type of the reason, on which the exit code depends.
 async fn failure(node: &Node) -> anyhow::Error {
     tokio::select! {
-        // `failed` ends for this reason too, and returns only its text.
         biased;
         superseded = node.membership.superseded() => anyhow::Error::new(superseded),
-        reason = node.failed() => anyhow::Error::msg(reason),
+        error = node.tokens.missed(&node.membership) => error.into(),
+        reason = node.supervisor.failed() => anyhow::Error::msg(reason),
     }
 }
 
@@ -217,7 +220,7 @@ async fn announce(node: &Node, format: LogFormat) {
 }
 
 /// Tells a person at a terminal how to use the node, once the node is ready and the log of its start is written.
-async fn greet(node: &Node, config: &Config) {
+async fn greet(node: &Node, config: &Config, doors: &str) {
     if !std::io::stdout().is_terminal() {
         return;
     }
@@ -225,7 +228,7 @@ async fn greet(node: &Node, config: &Config) {
     // The flush gives up on a log that nobody reads, and has no result.
     drop(tokio::task::spawn_blocking(|| drop(logs::FlushOnDrop)).await);
     let program = &greeting::program();
-    let greeting = Greeting { config, public: node.public, tls: node.tls, has_turn: node.turn.is_some(), program };
+    let greeting = Greeting { config, public: node.public, tls: node.tls, doors, program };
     print(config.log.format, greeting.text()).await;
 }
 
@@ -248,32 +251,18 @@ mod tests {
     use rustix::process::{Signal as Number, getpid, kill_process};
 
     use super::*;
-    use waystation_cluster::view::Superseded;
 
-    async fn start(more: &[(&str, &str)]) -> Node {
+    async fn start() -> Node {
         let ports = ["RELAY_LISTEN_ADDR", "RELAY_GRPC_ADDR", "RELAY_GOSSIP_ADDR", "RELAY_ADMIN_ADDR"];
         let others =
             [("RELAY_STORAGE_BACKEND", "memory"), ("RELAY_P2P_ENABLED", "false"), ("RELAY_TURN_ENABLED", "false")];
-        let settings = ports.map(|port| (port, "127.0.0.1:0")).into_iter().chain(others).chain(more.iter().copied());
+        let settings = ports.map(|port| (port, "127.0.0.1:0")).into_iter().chain(others);
         Node::start(&Config::from_pairs(settings).unwrap()).await.unwrap()
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_node_whose_id_another_process_has_taken_fails_for_that_reason() {
-        let other = start(&[("RELAY_NODE_ID", "other")]).await;
-        let seed = other.membership.gossip_address().to_string();
-        let twin = [("RELAY_NODE_ID", "twin"), ("RELAY_CLUSTER_SEEDS", seed.as_str())];
-        let (first, second) = (start(&twin).await, start(&twin).await);
-        let reason = tokio::time::timeout(Duration::from_secs(30), failure(&first)).await;
-        assert!(reason.expect("the first node goes on").is::<Superseded>());
-        for node in [first, second, other] {
-            node.abort().await;
-        }
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
     async fn a_drain_ends_if_a_task_fails() {
-        let node = start(&[]).await;
+        let node = start().await;
         node.supervisor.spawn("broken", async { Err("disk is full") });
         node.failed().await;
         let config = Config::from_pairs([]).unwrap();

@@ -21,10 +21,11 @@ use super::problems::losses::{LossParts, LossReport};
 use super::problems::stamp::{self, Stamped};
 use super::problems::stand_in::StandIn;
 use super::problems::store::StoreCheck;
+use super::required_tokens::RequiredTokens;
 use super::stores::Stores;
 use super::{
-    Node, StartError, backup_space, blocks, closed_ports, data_dir, database, database_watch, drain, federation,
-    identity, noise_key, record_sweep, reload, replaced_relays, settings, tls, turn,
+    Node, StartError, address_keys, backup_space, blocks, closed_ports, data_dir, database, database_watch, drain,
+    federation, identity, noise_key, record_sweep, reload, replaced_relays, settings, tls, turn,
 };
 use waystation_acme::{AcmeParts, Certificates};
 use waystation_cluster::membership::{Membership, MembershipConfig, Resolver};
@@ -122,12 +123,14 @@ impl<'a> Start<'a> {
         let first_start = data_dir::prepare(config, &me.node).await?;
         replaced_relays::log_unread_files(config);
         let stores = Stores::open(config, metrics, supervisor).await?;
+        stores.disk.iter().for_each(|disk| data_dir::watch(config, disk.clone(), supervisor));
         let stamped = stamp::renew(stores.disk.clone(), &me, first_start).await;
         let secret = settings::cluster_secret(config)?;
         let noise = noise_key::responder(config, &secret)?;
         let Gossiping { cluster, membership, cut, turn, turn_credentials } =
             self.gossip(me, ports.nodes, &stores, &secret, tls_port.as_ref()).await?;
         let is_empty = self.judge_store(&cluster, &stores, first_start).await;
+        let tokens = RequiredTokens::check_store(config, &stores, supervisor).await?;
         let certificates = self.start_certificates(&cluster, &membership, &secret).await?;
         if let Some((turn, certificates)) = turn.as_ref().zip(certificates.clone()) {
             turn.use_certificates(Box::new(move |name| Box::pin(certificate_for(certificates.clone(), name))));
@@ -192,6 +195,7 @@ impl<'a> Start<'a> {
             move_in,
             left_database: LeftDatabase::find(config),
             former_records,
+            tokens,
         };
         closed_ports::report(config, &node).await;
         let auth = self.start_auth(&node, &http.edge, &secret)?;
@@ -242,6 +246,8 @@ impl<'a> Start<'a> {
     ) -> Result<Gossiping, StartError> {
         let Self { config, supervisor, metrics, .. } = self;
         let cluster_id = config.cluster.cluster_id.clone();
+        // Every user of the machine could compute the keys of a lone node, and so join it.
+        let secret = &if config.cluster.is_lone { ClusterSecret::random() } else { secret.clone() };
         let tls = if secret.protects() { Some(ClusterTls::new(secret, &cluster_id, &me.node)?) } else { None };
         let cut = Partition::default();
         let settings = MembershipConfig {
@@ -267,6 +273,7 @@ impl<'a> Start<'a> {
         metrics.node.set_store(cluster.store.to_string(), stores.backend());
         let records = cluster.records.clone();
         config.federation.operator_secret.iter().for_each(|secret| records.blocks.set_operator_secret(secret.expose()));
+        address_keys::start(config, &records, supervisor).await?;
         let is_loaded = records.load_blocks().await.is_ok();
         supervisor.spawn_until_stopped("blocks", async move { records.spread_blocks(is_loaded).await });
         if let Some(turn) = &turn {
@@ -376,9 +383,10 @@ impl<'a> Start<'a> {
         };
         supervisor.spawn_until_stopped("load report", load.run());
         let store_check = StoreCheck { stores: stores.clone(), metrics: metrics.clone() };
+        auth.iter().for_each(|auth| supervisor.spawn_quiet_until_stopped(blocks::follow_keys(node, auth)));
         let stand_in = StandIn::new(config, node.readiness.clone(), auth);
         let report = ProblemReport::new(store_check, stand_in, node.membership.clone(), node.federation.clone());
-        supervisor.spawn_until_stopped("problem report", report.run(AdmissionCheck::new(config)));
+        supervisor.spawn_until_stopped("problem report", report.run(AdmissionCheck::new(config, node.tokens.since())));
         supervisor.spawn(reload::TASK, reload::watch(reload::files(config), metrics.clone(), supervisor.clone()));
         if let Ok(store) = stores.blobs_on_disk() {
             supervisor.spawn_quiet_until_stopped(backup_space::watch(config, store));

@@ -50,10 +50,10 @@ impl Stores {
                 (Arc::new(MemoryRecords::new(MEMORY_RECORDS)), Arc::new(MemoryMailboxes::default()), None)
             }
             StorageBackend::RocksDb => {
-                let path = config.data_dir.join(STORE);
+                let directory = config.data_dir.find(&config.data_dir.join(STORE));
                 let options =
                     RocksOptions { open_files: open_files::store_limit(), ..RocksOptions::from(&config.rocksdb) };
-                let store = Arc::new(RocksStore::open_with(&path, options, metrics.clone())?);
+                let store = Arc::new(RocksStore::open_in(&directory, options, metrics.clone())?);
                 (store.clone(), store.clone(), Some(store))
             }
         };

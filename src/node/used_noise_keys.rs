@@ -130,7 +130,7 @@ pub fn update(
     let all: Vec<_> = std::iter::once(current).chain(former.iter().cloned()).collect();
     if config.storage != StorageBackend::Memory && all != used {
         let text: String = all.iter().map(UsedKey::line).collect();
-        if let Err(error) = file::write_private(&config.data_dir, FILE, &format!(".{FILE}"), text.as_bytes()) {
+        if let Err(error) = config.data_dir.write_private(FILE, &format!(".{FILE}"), text.as_bytes()) {
             tracing::warn!(%error, "cannot write {FILE}, so backups lack the Noise key: check the data directory's disk");
         }
     }

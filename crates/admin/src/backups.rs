@@ -22,9 +22,10 @@ use super::service::Service;
 use super::verify::verify_slowly;
 use waystation_config::ClusterConfig;
 use waystation_domain::ids::{MAX_NAME_BYTES, NodeId};
-use waystation_store::RocksStore;
+use waystation_platform::directory::Directory;
 use waystation_store::backup::{self, Progress};
 use waystation_store::data_dir::STORE;
+use waystation_store::{RocksStore, StoreError};
 
 /// Interval of progress reports.
 const REPORT_INTERVAL: Duration = Duration::from_millis(200);
@@ -37,6 +38,9 @@ const QUEUED_REPORTS: usize = 16;
 
 /// RocksDB's files without data: its logs and its lock file.
 const FILES_WITHOUT_DATA: [&str; 2] = ["LOG", "LOCK"];
+
+/// The advice if a backup cannot be written.
+const ELSEWHERE: &str = "set RELAY_BACKUP_DIR to a directory that the node may write, on a volume with room";
 
 /// Returns `name` if it is valid for a backup: no path, and no hidden file.
 pub(super) fn check_name(name: &str) -> Result<&str, Status> {
@@ -62,6 +66,11 @@ impl Service {
         std::path::absolute(root).unwrap_or_else(|_| root.clone())
     }
 
+    /// Returns the path by which the node writes to `name`, which leads through the open data directory if it is there.
+    fn own_path(&self, name: &Path) -> PathBuf {
+        self.parts.config.data_dir.find(name).path().to_owned()
+    }
+
     fn store_permit(&self) -> Result<OwnedSemaphorePermit, Status> {
         let busy = |_| Status::resource_exhausted("another backup or verification is under way");
         self.store_permit.clone().try_acquire_owned().map_err(busy)
@@ -70,16 +79,21 @@ impl Service {
     fn backup_in(&self, partial: PathBuf) -> Result<Backup, Status> {
         Ok(Backup {
             store: self.store()?.clone(),
-            identity_files: self.parts.identity_files.clone(),
+            data_dir: self.parts.config.data_dir.clone(),
+            identity_files: self.parts.identity_files.iter().map(|file| self.own_path(file)).collect(),
             partial,
             reserve: self.parts.config.rocksdb.reserve_bytes,
             stop: self.parts.supervisor.token(),
         })
     }
 
+    fn find_replaced(&self, name: &str) -> Option<PathBuf> {
+        Some(self.parts.config.data_dir.join(name)).filter(|path| is_replaced(path))
+    }
+
     fn find_backup(&self, name: &str) -> Result<PathBuf, Status> {
         self.store()?;
-        let path = self.backup_root().join(name);
+        let path = self.find_replaced(name).unwrap_or_else(|| self.backup_root().join(name));
         backup::is_backup(&path).then_some(path).ok_or_else(|| Status::not_found("there is no backup of that name"))
     }
 
@@ -92,11 +106,8 @@ impl Service {
     /// Deletes a backup, or the files that a restore has replaced.
     pub(super) async fn remove_backup(&self, name: &str) -> Result<(), Status> {
         let _permit = self.store_permit()?;
-        let path = match self.parts.config.data_dir.join(name) {
-            replaced if name.starts_with(backup::REPLACED) && replaced.is_dir() => replaced,
-            _ => self.find_unused_backup(name)?,
-        };
-        tokio::fs::remove_dir_all(path).await.map_err(|error| failed(name, &error))
+        let path = self.find_replaced(name).map_or_else(|| self.find_unused_backup(name), Ok)?;
+        tokio::fs::remove_dir_all(self.own_path(&path)).await.map_err(|error| failed(name, &error))
     }
 
     /// Streams the backup of this name as an archive, or else a snapshot, which is deleted before the stream ends.
@@ -105,29 +116,35 @@ impl Service {
         name: Option<&str>,
     ) -> Result<impl Stream<Item = Result<ArchiveChunk, Status>> + Send + use<>, Status> {
         let named = name.map(|name| self.find_unused_backup(name)).transpose()?;
-        let backup = self.backup_in(self.store()?.path().join(backup::OUTGOING))?;
+        let mut backup = self.backup_in(self.store()?.path().join(backup::OUTGOING))?;
+        let (_, elsewhere) = paths(&self.backup_root(), "", &self.parts.cluster.me.node, &self.parts.config.cluster);
+        let elsewhere = self.own_path(&elsewhere);
         let permit = self.store_permit()?;
         let (sender, receiver) = mpsc::channel(1);
         self.parts.supervisor.spawn_quiet(async move {
             let sending = async {
-                if named.is_none() {
+                if named.is_none() && backup.snapshot(|_, _| ()).await.is_err() {
+                    // The store's volume may have neither hard links nor room for a copy.
+                    backup.remove().await;
+                    backup.partial = elsewhere;
                     backup.snapshot(|_, _| ()).await?;
                 }
                 super::archive::send(named.unwrap_or_else(|| backup.partial.clone()), &sender, &backup.stop).await
             };
             let last = sending.await.map(|()| ArchiveChunk { data: Vec::new(), done: true });
-            remove(&backup.partial).await;
+            let last = last.map_err(|status| backup.with_names(&status));
+            backup.remove().await;
             drop(permit);
             drop(backup.stop.run_until_cancelled(sender.send(last)).await);
         });
         Ok(ReceiverStream::new(receiver))
     }
 
-    /// Returns the existing backups.
+    /// Returns the existing backups, and then the directories that restores have set aside.
     pub(super) async fn backups(&self) -> Result<Vec<BackupInfo>, Status> {
         self.store()?;
-        let root = self.backup_root();
-        let listed = tokio::task::spawn_blocking(move || list(&root)).await;
+        let (root, data_dir) = (self.backup_root(), self.parts.config.data_dir.clone());
+        let listed = tokio::task::spawn_blocking(move || list(&root, &data_dir)).await;
         listed.map_err(|_| Status::aborted("listing failed"))?.map_err(|error| failed("the folder of backups", &error))
     }
 
@@ -140,13 +157,15 @@ impl Service {
         let node = &self.parts.cluster.me.node;
         let cluster = &self.parts.config.cluster;
         let (target, partial) = paths(&self.backup_root(), name, node, cluster);
-        let backup = self.backup_in(partial)?;
+        let backup = self.backup_in(self.own_path(&partial))?;
+        let (path, target) = (target.display().to_string(), self.own_path(&target));
         let (sender, receiver) = mpsc::channel(QUEUED_REPORTS);
         self.parts.supervisor.spawn_quiet(async move {
-            let outcome = backup.make(&target, &sender).await;
+            let made = backup.make(&target, &sender).await;
+            let outcome = made.map(|made| BackupProgress { path, ..made }).map_err(|status| backup.with_names(&status));
             if outcome.is_err() {
                 // A partial backup has no valid name, and its space is needed for the next attempt.
-                remove(&backup.partial).await;
+                backup.remove().await;
             }
             drop(permit);
             // The client may have stopped reading.
@@ -196,6 +215,8 @@ fn paths(root: &Path, name: &str, node: &NodeId, cluster: &ClusterConfig) -> (Pa
 /// A backup in progress.
 struct Backup {
     store: Arc<RocksStore>,
+    /// The paths below lead through this directory or the store's.
+    data_dir: Directory,
     identity_files: Vec<PathBuf>,
     partial: PathBuf,
     reserve: u64,
@@ -214,17 +235,36 @@ impl Backup {
         let total = self.snapshot(|bytes, total| report(sender, bytes / 2, total)).await?;
         let path = self.partial.display().to_string();
         self.write_list(sender, total).await?;
-        self.finish(target).map_err(|error| failed(&path, &error))?;
+        self.finish(target).map_err(|error| unwritable(&path, &error))?;
         let done = info(target).map_err(|error| failed(&path, &error))?;
-        let path = target.display().to_string();
-        Ok(BackupProgress { bytes: done.bytes, bytes_total: done.bytes, done: Some(done), path })
+        Ok(BackupProgress { bytes: done.bytes, bytes_total: done.bytes, done: Some(done), path: String::new() })
+    }
+
+    /// Makes an error show the paths that the operator knows.
+    fn with_names(&self, status: &Status) -> Status {
+        Status::new(status.code(), self.names_in(status.message()))
+    }
+
+    fn names_in(&self, text: &str) -> String {
+        self.data_dir.name_in(&self.store.directory().name_in(text))
+    }
+
+    /// Deletes the partial backup.
+    async fn remove(&self) {
+        if let Err(error) = tokio::fs::remove_dir_all(&self.partial).await
+            && !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
+        {
+            let path = self.names_in(&self.partial.to_string_lossy());
+            tracing::warn!(%path, %error, "cannot delete a partial backup: delete it by hand");
+        }
     }
 
     /// Copies or links the store, the ids and the keys. Returns an estimate of their size.
     async fn snapshot(&self, progress: impl Fn(u64, u64)) -> Result<u64, Status> {
-        remove(&self.partial).await;
+        self.store.check_directory().map_err(|error| Status::aborted(error.to_string()))?;
+        self.remove().await;
         let path = self.partial.display().to_string();
-        self.prepare().map_err(|error| failed(&path, &error))?;
+        self.prepare().map_err(|error| unwritable(&path, &error))?;
         let total = size(self.store.path()).map_err(|error| failed(&path, &error))?.0;
         self.check_free_space(total)?;
         let copying = self.store.checkpoint(self.partial.join(STORE));
@@ -232,7 +272,7 @@ impl Backup {
         loop {
             tokio::select! {
                 copied = &mut copying => {
-                    copied.map_err(|error| Status::aborted(error.to_string()))?;
+                    copied.map_err(|error| Status::aborted(explain_checkpoint(&error)))?;
                     break;
                 }
                 () = tokio::time::sleep(REPORT_INTERVAL) => {
@@ -241,7 +281,7 @@ impl Backup {
                 }
             }
         }
-        self.copy_identity().map_err(|error| failed(&path, &error))?;
+        self.copy_identity().map_err(|error| unwritable(&path, &error))?;
         Ok(total)
     }
 
@@ -264,7 +304,8 @@ impl Backup {
         let free = free().map_err(|error| failed("the folder of backups", &error))?;
         let least = needed.saturating_add(self.reserve);
         if free < least {
-            let text = format!("{least} bytes must be free, RELAY_DISK_RESERVE_BYTES included, and {free} are");
+            let text =
+                format!("{least} bytes must be free, RELAY_DISK_RESERVE_BYTES included, and {free} are; {ELSEWHERE}");
             return Err(Status::failed_precondition(text));
         }
         Ok(())
@@ -331,16 +372,29 @@ fn report(sender: &ProgressSender, bytes: u64, bytes_total: u64) {
     drop(sender.try_send(Ok(BackupProgress { bytes, bytes_total, ..BackupProgress::default() })));
 }
 
-fn list(root: &Path) -> io::Result<Vec<BackupInfo>> {
-    let entries = match fs::read_dir(root) {
+/// Whether this entry of the data directory holds what a restore has replaced.
+fn is_replaced(path: &Path) -> bool {
+    path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(backup::REPLACED)) && path.is_dir()
+}
+
+fn list(root: &Path, data_dir: &Path) -> io::Result<Vec<BackupInfo>> {
+    let (mut found, replaced) = (find(root, backup::is_backup)?, find(data_dir, is_replaced)?);
+    // The data directory may be the directory of the backups too.
+    found.retain(|backup| replaced.iter().all(|replaced| replaced.file_name() != backup.file_name()));
+    describe(&[found, replaced].concat())
+}
+
+/// Returns the wanted entries of a directory that have a valid name, in order.
+fn find(directory: &Path, is_wanted: fn(&Path) -> bool) -> io::Result<Vec<PathBuf>> {
+    let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
     };
     let paths = entries.filter_map(Result::ok).map(|entry| entry.path());
     let named = |path: &PathBuf| path.file_name().and_then(|name| name.to_str()).is_some_and(|n| check_name(n).is_ok());
-    let mut found: Vec<_> = paths.filter(|path| named(path) && backup::is_backup(path)).collect();
+    let mut found: Vec<_> = paths.filter(|path| named(path) && is_wanted(path)).collect();
     found.sort();
-    describe(&found)
+    Ok(found)
 }
 
 /// Describes the first [`MAX_LISTED`] of these backups, without those that have been deleted meanwhile.
@@ -374,13 +428,24 @@ fn size(folder: &Path) -> io::Result<(u64, u64)> {
     Ok((bytes, files))
 }
 
-async fn remove(partial: &Path) {
-    let removed = tokio::fs::remove_dir_all(partial).await;
-    if let Err(error) = removed
-        && error.kind() != io::ErrorKind::NotFound
-    {
-        tracing::warn!(path = %partial.display(), %error, "cannot delete a partial backup: delete it by hand");
+/// Says why RocksDB has not copied the store, and what helps.
+fn explain_checkpoint(error: &StoreError) -> String {
+    let elsewhere = ["No space left", "quota exceeded", "Read-only file system", "Permission denied", "File too large"];
+    match error {
+        // RocksDB copies a file only if the link fails with EXDEV or ENOTSUP, and exFAT for one answers EPERM.
+        StoreError::Read { detail } if detail.contains("while link file") => format!(
+            "cannot make hard links to the store's files: {detail}; set RELAY_BACKUP_DIR to a directory on another \
+             volume, to which the files are copied instead"
+        ),
+        StoreError::Read { detail } if elsewhere.iter().any(|cause| detail.contains(cause)) => {
+            format!("cannot copy the store: {detail}; {ELSEWHERE}")
+        }
+        error => error.to_string(),
     }
+}
+
+fn unwritable(path: &str, error: &io::Error) -> Status {
+    Status::aborted(format!("{path}: {error}; {ELSEWHERE}"))
 }
 
 fn failed(what: &str, error: &io::Error) -> Status {

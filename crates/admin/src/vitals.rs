@@ -32,7 +32,7 @@ impl Service {
         if config.storage == StorageBackend::Memory {
             return None;
         }
-        let stat = rustix::fs::statvfs(&config.data_dir).ok()?;
+        let stat = rustix::fs::statvfs(config.data_dir.path()).ok()?;
         let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
         Some(Disk { bytes: bytes(stat.f_blocks), free_bytes: bytes(stat.f_bavail) })
     }

@@ -26,6 +26,8 @@ mod auth;
 mod auth_values;
 mod check;
 mod cluster;
+mod defaults;
+mod empty_locks;
 mod error;
 mod federation;
 mod federation_auth;
@@ -36,7 +38,6 @@ mod layer;
 mod log_format;
 mod names;
 mod networks;
-mod open_services;
 mod origin;
 mod outbound;
 mod p2p;
@@ -69,7 +70,6 @@ mod values;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -137,10 +137,12 @@ pub struct Config {
     pub services: ServiceSet,
     /// The address to which clients connect; port 0 picks a free port.
     pub listen: SocketAddr,
+    /// Whether that port answers other machines only health checks and ACME challenges, because they are to use TLS.
+    pub is_plain_port_local: bool,
     /// The port that serves all clients over TLS, if there is one.
     pub tls: Option<TlsConfig>,
     /// The folder for all data that must outlive the process.
-    pub data_dir: PathBuf,
+    pub data_dir: waystation_platform::directory::Directory,
     /// The backend of the node's own store. With [`Config::postgres`] it is RocksDB, for the tables of libp2p.
     pub storage: StorageBackend,
     /// The database for mailboxes and records; `None`: they are in the node's own store.
@@ -179,6 +181,8 @@ pub struct Config {
     pub memory: MemoryConfig,
     /// Admission by tokens; `None`: everybody is admitted.
     pub auth: Option<AuthConfig>,
+    /// Whether the operator has said that no client needs a token, even if the store or the cluster has required one.
+    pub waives_tokens: bool,
     /// Time-out of a drain before the process exits; zero: exit at once.
     pub drain_timeout: Duration,
     /// Time for which a node that an operator drains is not ready, and still serves.
@@ -189,7 +193,7 @@ pub struct Config {
     pub trusted_proxies: Vec<IpNet>,
     /// How each port treats the PROXY protocol on connections of trusted proxies.
     pub proxy_protocol: Policies,
-    /// The header with the client's address; `None`: `X-Forwarded-For` and `Forwarded`.
+    /// The header with the client's address; `None`: `X-Forwarded-For`.
     pub client_ip_header: Option<HeaderName>,
     /// Web origins, in lower case, that may call the HTTP interface (CORS); `*` alone: all origins.
     pub cors_origins: Vec<String>,
@@ -248,7 +252,8 @@ impl Config {
         let layers = sources.layers(&mut errors);
         let mut values = merge(layers, &errors)?;
         errors.extend(services::apply(&mut values));
-        auth::apply_defaults(&mut values);
+        errors.extend(empty_locks::check(&values, sources));
+        defaults::apply(&mut values);
         errors.extend(check::send_queue(&values).err());
         errors.extend(federation::check_ratios(&values).err());
         let cluster_secret = check::secret(&values, &table::CLUSTER_SECRET, &table::CLUSTER_SECRET_FILE);
@@ -258,9 +263,8 @@ impl Config {
         errors.extend(sources.unknown_guards());
         let mut config = Self::read(&values, sources, cluster_secret, errors)
             .map_err(|errors| ConfigErrors::explained(errors, &values))?;
-        config.notes.extend(config.open_services());
         config.notes.extend(outbound::unusable_proxy(sources));
-        config.notes.extend(auth::notes(&values, config.auth.as_ref()));
+        config.notes.extend(config.auth.iter().flat_map(|auth| auth.notes(&values)));
         // The warnings of the layers have the typed names already.
         let explained = config.notes.iter().map(|note| config.explain(note));
         config.notes = values.notes.into_iter().chain(explained).collect();
@@ -274,6 +278,12 @@ impl Config {
     pub fn from_pairs<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self, ConfigErrors> {
         let environment = pairs.into_iter().map(|(name, value)| (name.to_owned(), value.into())).collect();
         Self::load(&Sources { environment, ..Sources::default() })
+    }
+
+    /// Whether the operator has given the setting with this name, rather than left it to its default.
+    #[doc(hidden)]
+    pub fn is_chosen(&self, name: &str) -> bool {
+        self.origins.get(name).is_some_and(|origin| origin.layer != LayerKind::Default)
     }
 
     /// Returns the rules for outgoing calls.

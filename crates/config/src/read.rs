@@ -7,8 +7,8 @@ use super::{
     AdminConfig, AuthConfig, ClusterConfig, Config, ConfigError, ConfigErrors, FederationAuth, FederationConfig,
     GifConfig, KubernetesConfig, Limits, LogConfig, MailboxConfig, MemoryConfig, MetricsConfig, NoiseConfig, P2pConfig,
     PostgresConfig, ReservationPeers, RocksConfig, Secret, Sources, StorageBackend, TlsConfig, TraceConfig, TurnConfig,
-    VaultConfig, WebPushConfig, admin_roles, check, outbound, p2p, parse, postgres, proxy_protocol, secondary,
-    services, table,
+    VaultConfig, WebPushConfig, admin_roles, auth, check, defaults, outbound, p2p, parse, postgres, proxy_protocol,
+    secondary, services, table,
 };
 
 impl Config {
@@ -49,8 +49,9 @@ impl Config {
         Ok(Self {
             services: services::read(values)?,
             listen: values.address(&table::LISTEN_ADDR)?,
+            is_plain_port_local: defaults::is_plain_port_local(values),
             tls: tls?,
-            data_dir: values.required(&table::DATA_DIR, parse::path)?,
+            data_dir: values.required(&table::DATA_DIR, parse::path)?.as_path().into(),
             storage: values.required(&table::STORAGE_BACKEND, StorageBackend::read)?,
             postgres,
             rocksdb: RocksConfig::read(values)?,
@@ -70,6 +71,7 @@ impl Config {
             federation_catch_up: values.required(&table::FEDERATION_CATCH_UP, parse::boolean)?,
             memory: MemoryConfig::read(values)?,
             auth: auth?,
+            waives_tokens: auth::is_waived(values),
             drain_timeout: values.duration(&table::DRAIN_TIMEOUT_SECS)?,
             drain_delay: values.duration(&table::DRAIN_DELAY_SECS)?,
             kubernetes: KubernetesConfig::read(values)?,

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use libp2p::identity::Keypair;
 
 use waystation_config::{Config, StorageBackend};
+use waystation_platform::directory::Directory;
 use waystation_platform::file;
 use waystation_security::peer_key::PeerKey;
 use waystation_store::data_dir::{GIVEN_P2P_KEY, P2P_KEY};
@@ -75,7 +76,7 @@ pub(super) fn open(config: &Config) -> Result<Keypair, KeyError> {
 
 /// Copies the operator's key into the data directory, so that backups have it. The node's own key stays beside it, so
 /// that the operator can go back.
-fn keep_given(given: &PeerKey, folder: &Path) -> Result<(), KeyError> {
+fn keep_given(given: &PeerKey, folder: &Directory) -> Result<(), KeyError> {
     let [kept, own] = [GIVEN_P2P_KEY, FILE].map(|name| read(&folder.join(name)).ok().flatten().map(|key| key.id()));
     if kept == Some(given.id()) {
         return Ok(());
@@ -103,7 +104,7 @@ fn last_given(folder: &Path) -> Result<Option<PeerKey>, KeyError> {
 
 /// Loads the key from the data directory. If it has none, saves one there, so that backups have it: that in the first of
 /// `fallbacks` that exists, or else a new one.
-fn load_or_create(folder: &Path, fallbacks: &[PathBuf]) -> Result<PeerKey, KeyError> {
+fn load_or_create(folder: &Directory, fallbacks: &[PathBuf]) -> Result<PeerKey, KeyError> {
     let own = folder.join(FILE);
     for path in std::iter::once(&own).chain(fallbacks) {
         let Some(key) = read(path)? else { continue };
@@ -129,8 +130,9 @@ fn read(path: &Path) -> Result<Option<PeerKey>, KeyError> {
     }
 }
 
-fn save(key: &PeerKey, folder: &Path, name: &str) -> Result<(), KeyError> {
-    file::write_private(folder, name, TEMPORARY_FILE, key.expose())
+fn save(key: &PeerKey, folder: &Directory, name: &str) -> Result<(), KeyError> {
+    folder
+        .write_private(name, TEMPORARY_FILE, key.expose())
         .map_err(|source| KeyError::File { path: folder.join(name), source })
 }
 
@@ -173,6 +175,10 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
+
+    fn load_or_create(folder: &Path, fallbacks: &[PathBuf]) -> Result<PeerKey, KeyError> {
+        super::load_or_create(&folder.into(), fallbacks)
+    }
 
     fn peer(key: Result<PeerKey, KeyError>) -> String {
         key.unwrap().id().to_base58()

@@ -4,6 +4,8 @@
 //! |---|---|
 //! | `linux`, `macos` | the same items for each system; `scripts/macos-check.sh` checks the second file on Linux |
 //! | [`time`], [`backoff`] | the wall clock, the monotonic clock, and the pauses between attempts |
+//! | [`steady_clock`] | the time by which things may be deleted, which does not follow a jump of the wall clock |
+//! | [`directory`] | holds a directory open, so that writes never reach another that appears under its name |
 //! | [`mod@file`] | reads files as people save them, and writes private ones |
 //! | [`memory`] | the memory limit of the container or machine, which is known only on Linux |
 //! | [`usage`] | the CPU time, memory and open files of a process, which are known only on Linux |
@@ -12,20 +14,23 @@
 compile_error!("Waystation needs Linux or macOS. Elsewhere, build and run it in a container.");
 
 pub mod backoff;
+pub mod directory;
 pub mod file;
 #[cfg(target_os = "linux")]
 mod linux;
 #[cfg(target_os = "macos")]
 mod macos;
 pub mod memory;
+pub mod steady_clock;
 pub mod time;
 pub mod usage;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io;
+use std::net::SocketAddr;
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::process::{Resource, Rlimit, geteuid, getrlimit, setrlimit};
 
 #[cfg(target_os = "linux")]
 pub use self::linux::*;
@@ -43,6 +48,12 @@ pub fn raise_open_files_limit() -> io::Result<()> {
         setrlimit(Resource::Nofile, Rlimit { current: highest, maximum })?;
     }
     Ok(())
+}
+
+/// Whether the TCP connection from `client` to `server` is that of root or of this process's user. It may block.
+#[must_use]
+pub fn is_from_own_user(client: SocketAddr, server: SocketAddr) -> bool {
+    tcp_client_user(client, server).is_some_and(|user| user == 0 || user == geteuid().as_raw())
 }
 
 /// The environment of this process, without variables whose names are not UTF-8: they cannot be settings.

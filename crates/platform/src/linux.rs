@@ -1,6 +1,8 @@
 //! The Linux implementation of the system calls and constants that differ between operating systems. `macos.rs` has the
 //! same items.
 
+mod socket_owner;
+
 use std::ffi::c_int;
 use std::fs::File;
 use std::io::{self, IoSliceMut};
@@ -15,6 +17,8 @@ use nix::sys::socket::{ControlMessage, MsgFlags, MultiHeaders, MultiResults, Soc
 use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::net::sockopt::{Ipv4PathMtuDiscovery, set_ip_mtu_discover};
 use socket2::SockRef;
+
+pub use socket_owner::tcp_client_user;
 
 /// Whether the built-in TURN server runs on this system.
 pub const HAS_TURN_SERVER: bool = true;
@@ -35,6 +39,12 @@ pub const LIST_PORTS_COMMAND: &str = "ss -lntup";
 /// If the process has no descriptor or no memory left.
 pub fn unnamed_file() -> io::Result<File> {
     Ok(memfd_create("waystation", MemfdFlags::CLOEXEC)?.into())
+}
+
+/// Returns a path that leads to this open directory whatever becomes of its name, provided that `/proc` is mounted. The
+/// dot at its end keeps it from being the beginning of another descriptor's path.
+pub(super) fn path_through(directory: &File) -> Option<std::path::PathBuf> {
+    Some(format!("/proc/self/fd/{}/.", std::os::fd::AsRawFd::as_raw_fd(directory)).into())
 }
 
 /// No cap is needed on Linux: the soft limit of open files can be raised up to the hard limit.

@@ -4,8 +4,10 @@ use std::ffi::c_int;
 use std::fs::{self, File};
 use std::io::{self, IoSliceMut};
 use std::iter::{self, Empty};
+use std::net::SocketAddr;
 use std::os::fd::{AsFd, RawFd};
 use std::os::unix::fs::OpenOptionsExt;
+use std::process::Command;
 use std::time::Duration;
 
 use nix::errno::Errno;
@@ -28,6 +30,11 @@ pub fn unnamed_file() -> io::Result<File> {
     fs::remove_file(path).map(|()| file)
 }
 
+/// `/dev/fd` does not lead into directories on macOS.
+pub(super) fn path_through(_directory: &File) -> Option<std::path::PathBuf> {
+    None
+}
+
 /// The hard limit is usually unlimited, but `setrlimit` may refuse a soft limit above `OPEN_MAX`, which is this number.
 pub(super) const MAX_OPEN_FILES: Option<u64> = Some(10_240);
 
@@ -40,6 +47,15 @@ pub fn disable_huge_pages() {}
 
 pub fn is_in_foreground() -> Option<bool> {
     Some(rustix::termios::tcgetpgrp(io::stdin()).ok()? == rustix::process::getpgrp())
+}
+
+/// The system calls for this would need unsafe code, so `lsof` makes them. It shows root all sockets, and any other
+/// user only its own. A line with `u` names the user of the sockets that follow, and one with `n` a socket's addresses.
+pub fn tcp_client_user(client: SocketAddr, server: SocketAddr) -> Option<u32> {
+    let listed = Command::new("/usr/sbin/lsof").args(["-nP", "-Fun", &format!("-iTCP:{}", client.port())]).output();
+    let listed = String::from_utf8(listed.ok()?.stdout).ok()?;
+    let (before, _) = listed.split_once(&format!("\nn{client}->{server}\n"))?;
+    before.lines().rev().find_map(|line| line.strip_prefix('u'))?.parse().ok()
 }
 
 /// macOS has no such option, so the relay's own timeouts and the defaults of TCP end a stalled connection.

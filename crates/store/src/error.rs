@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use thiserror::Error;
 
+use waystation_platform::directory::Directory;
+
 /// Why a store could not be opened, or why an operation failed.
 ///
 /// It can be cloned because one failed write is reported to every caller whose change was in it.
@@ -151,6 +153,12 @@ pub enum StoreError {
         /// Why the earlier write failed.
         detail: String,
     },
+    /// The store's name no longer leads to its directory, so it accepts no more changes.
+    #[error("{detail}")]
+    Replaced {
+        /// The directory, and what to do.
+        detail: String,
+    },
     /// PostgreSQL cannot be used, or a call to it has failed. A change may or may not be found later.
     #[error("cannot use PostgreSQL: {detail}")]
     Postgres {
@@ -167,6 +175,27 @@ impl StoreError {
     #[must_use]
     pub fn is_damage(&self) -> bool {
         matches!(self, Self::Read { detail } if is_damage(detail))
+    }
+
+    /// Makes an error from opening a store show the name of its directory.
+    pub(crate) fn with_name_of(mut self, directory: &Directory) -> Self {
+        if let Self::Corrupt { detail, .. }
+        | Self::Open { detail, .. }
+        | Self::Read { detail }
+        | Self::Write { detail } = &mut self
+        {
+            *detail = directory.name_in(detail);
+        }
+        if let Self::Locked { path }
+        | Self::Corrupt { path, .. }
+        | Self::LogMissing { path, .. }
+        | Self::NotAStore { path, .. }
+        | Self::WrongFormat { path, .. }
+        | Self::Open { path, .. } = &mut self
+        {
+            *path = directory.to_path_buf();
+        }
+        self
     }
 }
 

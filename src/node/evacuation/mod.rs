@@ -20,7 +20,6 @@ mod rows;
 mod send;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -39,6 +38,7 @@ use waystation_cluster::proto::StoredRecord;
 use waystation_cluster::proto::row::Row;
 use waystation_mailbox::MailboxService;
 use waystation_observe::log_limiter::LogLimiter;
+use waystation_platform::directory::Directory;
 use waystation_runtime::drain_state::{DrainState, Phase};
 use waystation_store::{Record, RecordKind, Records, StoreError};
 
@@ -58,7 +58,7 @@ pub struct Evacuation {
     mailbox: MailboxService,
     stores: Stores,
     drain: DrainState,
-    data_dir: PathBuf,
+    data_dir: Directory,
     /// Is read while rows of others are stored, so that an evacuation of this node can wait for them.
     storing: RwLock<()>,
     /// Keeps this node from binding names, from its evacuation until it is back in service.
@@ -87,14 +87,14 @@ impl Evacuation {
         mailbox: &MailboxService,
         stores: &Stores,
         drain: &DrainState,
-        data_dir: &Path,
+        data_dir: &Directory,
     ) -> Arc<Self> {
         let this = Arc::new(Self {
             cluster: cluster.clone(),
             mailbox: mailbox.clone(),
             stores: stores.clone(),
             drain: drain.clone(),
-            data_dir: data_dir.to_owned(),
+            data_dir: data_dir.clone(),
             storing: RwLock::new(()),
             no_new_bindings: Mutex::default(),
             log: Mutex::new(LogLimiter::once_a_minute()),

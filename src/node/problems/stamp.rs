@@ -13,7 +13,6 @@ use super::ledger::{Origin, Statement};
 use waystation_cluster::Cluster;
 use waystation_domain::digest;
 use waystation_domain::ids::{Generation, NodeId, NodeRun};
-use waystation_platform::file;
 use waystation_store::backup::FirstStart;
 use waystation_store::{Opening, RocksStore};
 
@@ -72,10 +71,10 @@ fn renew_file(disk: &RocksStore, me: &NodeRun, first_start: FirstStart) -> io::R
         _ => (run, Origin::Found, 0),
     };
     let stamp = Stamp { store, origin, node: me.node.to_string(), run };
-    file::write_private(disk.path(), FILE, NEW_FILE, &serde_json::to_vec(&stamp)?)?;
+    disk.directory().write_private(FILE, NEW_FILE, &serde_json::to_vec(&stamp)?)?;
     let former = found.filter(|found| found.node != stamp.node);
     Ok(Stamped {
-        statement: Statement { store, origin, previous_run, is_evacuated: false },
+        statement: Statement::new(store, origin, previous_run),
         former_name: former.and_then(|former| Some((former.node.parse().ok()?, former.run))),
         last_run: (previous_run > 0 && disk.opening() == Opening::Continued).then_some(Generation(previous_run)),
     })

@@ -7,10 +7,14 @@ use tonic::{Code, Status, Streaming};
 use waystation::admin::proto::{
     BackupProgress, BackupRequest, ListBackupsRequest, VerifyBackupRequest, VerifyProgress, VerifyReport,
 };
+use waystation::admin_client::AdminClient;
 
-use crate::support::admin::{admin, printed, run};
+use crate::support::admin::{admin, channel, printed, run};
+use crate::support::release::CURRENT;
 use crate::support::small_disk::SmallDisk;
-use crate::support::{TestMailbox, TestNode, TestVault, VAULT, get, id, in_time, on_disk};
+use crate::support::{
+    LONG_TIMEOUT, Process, TestMailbox, TestNode, TestVault, VAULT, free_address, get, id, in_time, on_disk, within,
+};
 
 /// Makes a backup, and returns the last message about it.
 async fn back_up(node: &TestNode, name: &str) -> Result<BackupProgress, Status> {
@@ -169,4 +173,78 @@ async fn the_command_makes_lists_and_verifies_backups_in_the_configured_folder()
     let json = printed(address, &["verify", "monday", "--json"]).await;
     let last: serde_json::Value = serde_json::from_str(json.lines().last().unwrap()).unwrap();
     assert_eq!(last["report"]["sound"], true);
+}
+
+#[tokio::test]
+async fn what_a_restore_has_set_aside_is_listed_verified_and_deleted_like_a_backup() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = TestNode::start(&on_disk(folder.path())).await;
+    let address = node.node().admin;
+    for name in ["tuesday", "former"] {
+        back_up(&node, name).await.unwrap();
+    }
+    let replaced = "replaced-20270104T190136Z";
+    std::fs::rename(folder.path().join("backups/former"), folder.path().join(replaced)).unwrap();
+    let names = async || {
+        let listed = printed(address, &["backups"]).await;
+        listed.lines().skip(1).map(|line| line.split(' ').next().unwrap().to_owned()).collect::<Vec<_>>()
+    };
+    assert_eq!(names().await, ["tuesday", replaced]);
+    assert!(verify(&node, replaced).await.unwrap().sound);
+    printed(address, &["backups", "delete", replaced]).await;
+    assert_eq!(names().await, ["tuesday"]);
+}
+
+#[tokio::test]
+async fn a_backup_that_cannot_be_written_names_the_setting_that_helps() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = TestNode::start(&on_disk(folder.path())).await;
+    let address = node.node().admin;
+    // No directory can be made where a file is.
+    let backups = folder.path().join("backups");
+    for blocked in [&backups, &folder.path().join("store/.outgoing")] {
+        std::fs::write(blocked, "").unwrap();
+    }
+    for name in ["monday", "-"] {
+        let output = run(address, &["backup", name]).await;
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(1), "{said}");
+        assert!(said.contains("RELAY_BACKUP_DIR") && said.contains(backups.to_str().unwrap()), "{said}");
+    }
+    std::fs::remove_file(&backups).unwrap();
+    assert!(run(address, &["backup", "-"]).await.status.success());
+    assert_eq!(std::fs::read_dir(&backups).unwrap().count(), 0, "the snapshot is deleted");
+}
+
+/// Each backup begins as a burst ends, when RocksDB may just have begun a flush of its own, and no further write comes
+/// to its rescue. `BACKUP_ROUNDS` sets the number of backups, and `BACKUP_BINARY` another binary.
+#[tokio::test]
+async fn backups_beside_bursts_of_uploads_all_end() {
+    let rounds = std::env::var("BACKUP_ROUNDS").map_or(5, |rounds| rounds.parse().unwrap());
+    let binary = std::env::var("BACKUP_BINARY").unwrap_or_else(|_| CURRENT.to_owned());
+    let (folder, address) = (tempfile::tempdir().unwrap(), free_address());
+    let more = [
+        ("RELAY_ADMIN_ADDR", &*address.to_string()),
+        ("RELAY_ROCKSDB_WRITE_BUFFER_BYTES", "4MiB"),
+        ("RELAY_RATE_LIMIT", "1000000"),
+        ("RELAY_BLOB_TTL_SECS", "10"),
+        ("RELAY_CLEANUP_INTERVAL", "1"),
+    ];
+    let mut node = Process::start_binary(&binary, &[&on_disk(folder.path())[..], &more].concat()).await;
+    let mut client = AdminClient::new(channel(address).await);
+    let mut sender = TestMailbox::plain(node.public, &id('a')).await;
+    for round in 0..rounds {
+        // The bursts end before, with and after the blob that fills a write buffer.
+        for blob in 0..4 + round % 5 {
+            sender.store(&format!("{round}-{blob}"), &format!("{round:064x}"), &vec![7; 250_000]).await;
+        }
+        let request = BackupRequest { name: "night".to_owned() };
+        let mut progress = client.backup(request).await.unwrap().into_inner();
+        let ended = async { while progress.message().await.unwrap().unwrap().done.is_none() {} };
+        within(LONG_TIMEOUT, &format!("backup {round} ends"), ended).await;
+        std::fs::remove_dir_all(folder.path().join("backups/night")).unwrap();
+    }
+    drop(sender);
+    node.sigterm();
+    assert!(node.ended().await.success());
 }

@@ -1,11 +1,12 @@
-//! What a node says at its start about the files in its data directory.
+//! What a node says at its start about the files in its data directory, and what it does if another takes its place.
 
+use std::collections::BTreeMap;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::support::cluster::SECRET;
 use crate::support::p2p::P2P;
-use crate::support::{Process, on_disk};
+use crate::support::{Process, TestMailbox, id, on_disk};
 
 /// Starts a node and stops it, and returns its warnings.
 async fn warnings(data: &Path, more: &[(&str, &str)]) -> String {
@@ -84,5 +85,42 @@ async fn a_node_on_a_full_disk_says_how_much_only_backups_take() {
         if line.contains("delete old backups") {
             break assert!(line.contains("bytes=12345"), "{line}");
         }
+    }
+}
+
+/// All files below a directory.
+fn contents(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let paths = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+    let read = |path: PathBuf| match fs::read(&path) {
+        Ok(bytes) => [(path, bytes)].into(),
+        Err(_) => contents(&path),
+    };
+    paths.flat_map(read).collect()
+}
+
+#[tokio::test]
+async fn a_directory_that_appears_under_the_path_is_left_untouched_and_the_node_stops() {
+    for replaced in ["data", "data/store"] {
+        let root = tempfile::tempdir().unwrap();
+        let [data, replaced, volume, hidden] =
+            ["data", replaced, "volume", "hidden"].map(|name| root.path().join(name));
+        let mut node = Process::start(&on_disk(&data)).await;
+        TestMailbox::plain(node.public, &id('a')).await.store("1", &id('b'), b"on the volume").await;
+        node.sigterm();
+        assert!(node.ended().await.success());
+        let before = contents(&replaced);
+        fs::rename(&replaced, &volume).unwrap();
+
+        let mut node = Process::start_with_log(&on_disk(&data)).await;
+        TestMailbox::plain(node.public, &id('a')).await.store("2", &id('c'), b"beneath it").await;
+        fs::rename(&replaced, &hidden).unwrap();
+        fs::rename(&volume, &replaced).unwrap();
+        let said = node.logged("is no longer the directory that this node has opened").await;
+        assert!(said.contains(data.to_str().unwrap()), "{said}");
+        assert_eq!(node.ended().await.code(), Some(1));
+        assert!(contents(&replaced) == before);
+
+        let node = Process::start(&on_disk(&data)).await;
+        TestMailbox::plain(node.public, &id('b')).await.expect_blob(b"on the volume").await;
     }
 }

@@ -15,7 +15,7 @@ fn a_list_that_is_too_long_has_the_first_by_name() {
     let root = tempfile::tempdir().unwrap();
     // Folders list their entries in an order of their own.
     create_backups(root.path(), (0..MAX_LISTED + 50).rev());
-    let listed: Vec<_> = list(root.path()).unwrap().into_iter().map(|backup| backup.name).collect();
+    let listed: Vec<_> = list(root.path(), root.path()).unwrap().into_iter().map(|backup| backup.name).collect();
     let expected: Vec<_> = (0..MAX_LISTED).map(|name| format!("{name:04}")).collect();
     assert_eq!(listed, expected);
 }
@@ -38,7 +38,14 @@ async fn a_backup_replaces_the_partial_one_that_a_killed_node_has_left() {
     let backup = |name| {
         let (_, partial) = paths(&root, name, &"node".parse().unwrap(), &cluster);
         let stop = CancellationToken::new();
-        Backup { store: store.clone(), identity_files: Vec::new(), partial, reserve: 0, stop }
+        Backup {
+            store: store.clone(),
+            data_dir: folder.path().into(),
+            identity_files: Vec::new(),
+            partial,
+            reserve: 0,
+            stop,
+        }
     };
     backup("monday").prepare().unwrap();
     backup("tuesday").make(&root.join("tuesday"), &mpsc::channel(1).0).await.unwrap();
@@ -53,6 +60,13 @@ fn nodes_of_two_clusters_with_the_same_id_do_not_replace_each_others_partial_bac
         paths(Path::new("backups"), "monday", &"node".parse().unwrap(), &cluster).1
     };
     assert_ne!(partial("eu"), partial("us"));
+}
+
+#[test]
+fn a_volume_without_hard_links_is_not_taken_for_a_broken_disk() {
+    let detail = "IO error: while link file to b/000009.sst: store/000009.sst: Operation not permitted".to_owned();
+    let said = explain_checkpoint(&StoreError::Read { detail });
+    assert!(said.contains("RELAY_BACKUP_DIR") && !said.contains("restart"), "{said}");
 }
 
 #[test]

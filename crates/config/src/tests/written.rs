@@ -163,7 +163,7 @@ fn a_folder_that_is_named_like_a_variable_stays_in_use() {
     assert!(shown.len() == 1 && shown[0].contains("without ~, variables"), "{shown:?}");
     std::fs::create_dir(&path).unwrap();
     let config = config(&[setting]);
-    assert_eq!(config.data_dir, path);
+    assert_eq!(config.data_dir.to_path_buf(), path);
     assert!(config.notes.len() == 1 && config.notes[0].contains(setting.1), "{:?}", config.notes);
 }
 

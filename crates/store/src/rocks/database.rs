@@ -10,6 +10,7 @@ use super::options::synced;
 use crate::StoreError;
 use crate::error::is_damage;
 use crate::stage::{Changes, Family, Lookup, Next, Scan, SeekingVisit};
+use waystation_platform::directory::Directory;
 
 /// RocksDB with a fixed set of column families.
 pub(super) type Rocks = DBWithThreadMode<SingleThreaded>;
@@ -17,6 +18,8 @@ pub(super) type Rocks = DBWithThreadMode<SingleThreaded>;
 /// An open database.
 pub(super) struct Database {
     rocks: Rocks,
+    /// RocksDB's paths lead through this directory, so it is declared, and thereby closed, after RocksDB.
+    pub(super) directory: Directory,
     /// Held while blob files are rewritten, because that changes options of the whole family.
     pub(super) rewriting: Mutex<()>,
     /// The first corruption error that a read or a compaction has returned.
@@ -26,7 +29,7 @@ pub(super) struct Database {
 impl Database {
     /// Wraps a RocksDB that was opened with [`options`](super::options::options).
     pub(super) fn new(rocks: Rocks) -> Self {
-        Self { rocks, rewriting: Mutex::new(()), damage: OnceLock::new() }
+        Self { directory: rocks.path().into(), rocks, rewriting: Mutex::new(()), damage: OnceLock::new() }
     }
 
     /// RocksDB itself.
@@ -67,7 +70,7 @@ impl Database {
         let names = Family::ALL.iter().map(|family| family.name()).chain([rocksdb::DEFAULT_COLUMN_FAMILY_NAME]);
         let handles: Vec<_> = names.filter_map(|name| self.rocks.cf_handle(name)).collect();
         let flushed = self.rocks.flush_cfs_opt(&handles, &FlushOptions::default());
-        flushed.map_err(|error| StoreError::Write { detail: error.to_string() })
+        flushed.map_err(|error| StoreError::Write { detail: self.directory.name_in(error.as_ref()) })
     }
 
     /// Like [`Scan::scan_with_seeks`]. The blocks that it reads from disk are kept only if it `fills_cache`.
@@ -100,7 +103,7 @@ impl Database {
 
     /// Returns the text of a RocksDB error, and saves it in `damage` if it is the first that reports corruption.
     fn describe(&self, error: &rocksdb::Error) -> String {
-        let detail = error.to_string();
+        let detail = self.directory.name_in(error.as_ref());
         if is_damage(&detail) {
             self.damage.get_or_init(|| detail.clone());
         }

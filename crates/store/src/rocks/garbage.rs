@@ -94,7 +94,7 @@ impl Database {
         let (moved, is_manual) = (part.to_string(), (part > 0.0).to_string());
         let options = [(MOVED, moved.as_str()), ("disable_auto_compactions", is_manual.as_str())];
         let set = self.rocks().set_options_cf(self.handle(Family::Blobs)?, &options);
-        set.map_err(|error| StoreError::Write { detail: error.to_string() })
+        set.map_err(|error| StoreError::Write { detail: self.directory.name_in(error.as_ref()) })
     }
 
     /// Rewrites all sorted files of a family.

@@ -54,6 +54,7 @@ use super::StoreError;
 use super::backend::{Backend, Outcome, Size, SweepState, Tails};
 use super::stage::{Scan, Stage};
 use waystation_observe::metrics::StoreMetrics;
+use waystation_platform::directory::Directory;
 
 pub use options::RocksOptions;
 pub use replaced::ReplacedStore;
@@ -94,10 +95,25 @@ impl RocksStore {
     /// [`StoreError::Locked`], [`StoreError::Corrupt`], [`StoreError::NotAStore`], [`StoreError::WrongFormat`] or
     /// [`StoreError::Open`]. A directory with anything else in it is never taken for an empty store.
     pub fn open_with(path: &Path, options: RocksOptions, metrics: StoreMetrics) -> Result<Self, StoreError> {
-        let reserve = Reserve::new(path, options.reserve_bytes);
-        let engine = Arc::new(RocksEngine::open(path, options, metrics.clone())?);
-        let committer = Committer::start(engine.clone(), metrics)
-            .map_err(|error| StoreError::Open { path: path.to_owned(), detail: error.to_string() })?;
+        Self::open_in(&path.into(), options, metrics)
+    }
+
+    /// The same, for a directory that may lie in one that is open already.
+    ///
+    /// # Errors
+    ///
+    /// As [`RocksStore::open_with`].
+    pub fn open_in(directory: &Directory, options: RocksOptions, metrics: StoreMetrics) -> Result<Self, StoreError> {
+        let failed =
+            |error: std::io::Error| StoreError::Open { path: directory.to_path_buf(), detail: error.to_string() };
+        let directory = directory.open().map_err(failed)?;
+        // RocksDB's own lock keeps other processes out. Within a process it compares paths, and each opening has its own.
+        if !directory.try_lock() {
+            return Err(StoreError::Locked { path: directory.to_path_buf() });
+        }
+        let reserve = Reserve::new(directory.path(), options.reserve_bytes);
+        let engine = Arc::new(RocksEngine::open(directory, options, metrics.clone())?);
+        let committer = Committer::start(engine.clone(), metrics).map_err(failed)?;
         Ok(Self { committer, engine, reserve, sweep_state: SweepState::default(), tails: Tails::default() })
     }
 
@@ -136,6 +152,14 @@ impl RocksStore {
         let engine = self.engine.clone();
         // If it panics, the next call checks again.
         drop(tokio::task::spawn_blocking(move || engine.check_logs()).await);
+    }
+
+    /// Checks that the store's name still leads to its directory. Every write checks this too. The call may block.
+    ///
+    /// # Errors
+    /// [`StoreError::Replaced`]. The store then changes no more files.
+    pub fn check_directory(&self) -> Result<(), StoreError> {
+        self.engine.check_directory()
     }
 
     /// Returns whether the store was newly created, or last used by an earlier release.

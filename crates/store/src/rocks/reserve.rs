@@ -56,7 +56,7 @@ impl Reserve {
             Ok(free) => free.saturating_sub(self.bytes),
             Err(error) => {
                 tracing::warn!(
-                    %error, path = %self.path.display(),
+                    %error,
                     "cannot read the free disk space; new blobs are stored without checking the reserve"
                 );
                 // A write that does not fit fails by itself.

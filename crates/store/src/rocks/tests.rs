@@ -6,6 +6,7 @@ mod full_disk;
 pub(super) mod garbage;
 mod logs;
 mod lookups;
+mod replaced_directory;
 mod reserve;
 mod sweep;
 mod tombstones;

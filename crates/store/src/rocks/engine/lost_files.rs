@@ -1,4 +1,4 @@
-//! Detects that files of the open store were deleted, truncated or corrupted.
+//! Detects that files of the open store were deleted, truncated or corrupted, or that its directory was replaced.
 //!
 //! The changes in a lost write-ahead log are still in memory, so they are saved by a flush. Other damage cannot be
 //! repaired, and is recorded in the [sync mark](crate::rocks::sync_mark) until it has been reported to the
@@ -7,14 +7,34 @@
 use std::sync::atomic::Ordering;
 
 use super::RocksEngine;
+use crate::StoreError;
 use crate::rocks::database::Database;
 use crate::rocks::wal_list::{self, WalList};
 
 impl RocksEngine {
+    /// Fails if the store's name no longer leads to its directory. RocksDB then writes and deletes no more files,
+    /// because on some systems its paths lead into the other directory.
+    pub(in crate::rocks) fn check_directory(&self) -> Result<(), StoreError> {
+        let Err(error) = self.directory.check() else { return Ok(()) };
+        self.halt.call_once(|| {
+            tracing::error!("{error}");
+            if let Some(database) = self.database() {
+                // This only counts up a number, and cannot fail.
+                drop(database.rocks().disable_file_deletions());
+                database.rocks().cancel_all_background_work(false);
+                if self.directory.path() == &*self.directory {
+                    // Closing it would miss its manifest, and write a new one over that of the other store.
+                    std::mem::forget(database);
+                }
+            }
+        });
+        Err(StoreError::Replaced { detail: error.to_string() })
+    }
+
     /// Checks whether another program has deleted or truncated write-ahead logs, and if so, saves their changes. Also
     /// updates the sync mark.
     pub(in crate::rocks) fn check_logs(&self) {
-        if let Some(database) = self.database() {
+        if let Some(database) = self.database().filter(|_| self.check_directory().is_ok()) {
             self.flush_if_logs_missing(&database, WalList::update);
             self.renew_mark(&database);
         }
@@ -22,8 +42,10 @@ impl RocksEngine {
 
     /// Updates the sync mark with the current lengths of the files.
     pub(in crate::rocks) fn renew_mark(&self, database: &Database) {
-        let list = self.wal_list.lock();
-        self.mark.lock().renew(database, list.synced());
+        if self.check_directory().is_ok() {
+            let list = self.wal_list.lock();
+            self.mark.lock().renew(database, list.synced());
+        }
     }
 
     /// Whether the sync mark is out of date. Returns false while another thread is writing the mark, instead of waiting
@@ -62,12 +84,12 @@ impl RocksEngine {
     ) {
         let mut list = self.wal_list.lock();
         let missing = missing(&mut list, database);
-        if missing.is_empty() {
+        if missing.is_empty() || self.check_directory().is_err() {
             return;
         }
         self.metrics.deleted_logs.inc_by(missing.len() as u64);
         let logs = missing.iter().map(|log| wal_list::name(*log)).collect::<Vec<_>>();
-        let path = self.path.display();
+        let path = self.directory.display();
         match database.flush() {
             Ok(()) => {
                 tracing::error!(

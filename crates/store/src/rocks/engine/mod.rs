@@ -14,9 +14,9 @@ mod tests;
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::Path;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Once};
 use std::thread;
 use std::time::Duration;
 
@@ -38,6 +38,7 @@ use crate::stage::{Changes, Engine, Family, Lookup};
 use waystation_observe::log_limiter;
 use waystation_observe::metrics::StoreMetrics;
 use waystation_platform::backoff::Backoff;
+use waystation_platform::directory::Directory;
 
 /// Longest wait between two attempts to reopen the files.
 const MAX_RETRY: Duration = Duration::from_secs(30);
@@ -70,7 +71,9 @@ const PROBE_BYTES: usize = 1 << 20;
 
 /// The database, open or to be reopened.
 pub(super) struct RocksEngine {
-    path: PathBuf,
+    directory: Directory,
+    /// Stops RocksDB's own work when the directory has been replaced.
+    halt: Once,
     options: RocksOptions,
     /// `None` only while the committing thread reopens the files, or until it succeeds.
     database: ArcSwapOption<Database>,
@@ -116,16 +119,17 @@ impl Health {
 
 impl RocksEngine {
     /// Opens the files.
-    pub(super) fn open(path: &Path, options: RocksOptions, metrics: StoreMetrics) -> Result<Self, StoreError> {
-        let (database, mark, opening) = SyncMark::open(path, &options)?;
+    pub(super) fn open(directory: Directory, options: RocksOptions, metrics: StoreMetrics) -> Result<Self, StoreError> {
+        let (database, mark, opening) = open_files(&directory, &options)?;
         let backoff = Backoff::new(options.retry, MAX_RETRY.max(options.retry));
         let health = Mutex::new(Health { failure: None, writing_since: None, backoff, next_moves: Instant::now() });
         let engine = Self {
-            path: path.to_owned(),
+            halt: Once::new(),
             options,
             database: ArcSwapOption::from_pointee(database),
             health,
-            wal_list: Mutex::new(WalList::new(path)),
+            wal_list: Mutex::new(WalList::new(directory.path())),
+            directory,
             mark: Mutex::new(mark),
             opening,
             has_met_damage: AtomicBool::new(false),
@@ -137,8 +141,8 @@ impl RocksEngine {
     }
 
     /// The directory of the store.
-    pub(super) fn path(&self) -> &Path {
-        &self.path
+    pub(super) fn directory(&self) -> &Directory {
+        &self.directory
     }
 
     /// Returns the database, for one read; `None` while the files are closed.
@@ -194,11 +198,12 @@ impl RocksEngine {
 
     /// Calls `work` with the free bytes of the disk, if the files are open. A failure is logged.
     fn use_disk<T>(&self, work: impl FnOnce(&Database, u64) -> Result<T, StoreError>) -> Option<T> {
-        let done = work(&*self.database()?, reserve::free_bytes(&self.path).ok()?);
+        self.check_directory().ok()?;
+        let done = work(&*self.database()?, reserve::free_bytes(self.directory.path()).ok()?);
         if let Err(error) = &done
             && let Some(left_out) = log_limiter::once_a_minute("free space of blobs")
         {
-            let path = self.path.display();
+            let path = self.directory.display();
             tracing::warn!(%error, %path, left_out, "cannot free the space of deleted blobs, will retry");
         }
         done.ok()
@@ -220,6 +225,7 @@ impl RocksEngine {
     }
 
     fn reopen(&self) -> Result<(), String> {
+        self.check_directory().map_err(|error| error.to_string())?;
         self.probe().map_err(|error| error.to_string())?;
         let unreported = self.damage();
         if let Some(database) = self.database.swap(None)
@@ -228,9 +234,9 @@ impl RocksEngine {
             self.database.store(Some(database));
             return Err("a read does not end".to_owned());
         }
-        let (database, mut mark, _) = SyncMark::open(&self.path, &self.options).map_err(|error| error.to_string())?;
+        let (database, mut mark, _) = open_files(&self.directory, &self.options).map_err(|error| error.to_string())?;
         mark.set_damage(mark.damage().map(str::to_owned).or(unreported));
-        *self.wal_list.lock() = WalList::new(&self.path);
+        *self.wal_list.lock() = WalList::new(self.directory.path());
         *self.mark.lock() = mark;
         self.database.store(Some(Arc::new(database)));
         self.check_logs();
@@ -240,21 +246,29 @@ impl RocksEngine {
     /// Checks that the disk accepts writes, and has room for what reopening the files writes.
     fn probe(&self) -> io::Result<()> {
         let mut needed = OPEN_BYTES;
-        for entry in fs::read_dir(&self.path)? {
+        for entry in fs::read_dir(self.directory.path())? {
             let entry = entry?;
             if Path::new(&entry.file_name()).extension().is_some_and(|extension| extension == "log") {
                 needed += entry.metadata()?.len();
             }
         }
-        if reserve::free_bytes(&self.path)? < needed {
+        if reserve::free_bytes(self.directory.path())? < needed {
             return Err(io::Error::new(io::ErrorKind::StorageFull, format!("{needed} bytes must be free")));
         }
-        let probe = self.path.join(PROBE);
+        let probe = self.directory.path().join(PROBE);
         let mut file = File::create(&probe)?;
         let written = file.write_all(&vec![0; PROBE_BYTES]).and_then(|()| file.sync_all());
         fs::remove_file(&probe)?;
         written
     }
+}
+
+/// Opens RocksDB through the open directory.
+fn open_files(directory: &Directory, options: &RocksOptions) -> Result<(Database, SyncMark, Opening), StoreError> {
+    let (mut database, mark, opening) =
+        SyncMark::open(directory.path(), options).map_err(|error| error.with_name_of(directory))?;
+    database.directory = directory.clone();
+    Ok((database, mark, opening))
 }
 
 /// Closes the files once the last read has ended; returns the database if that takes too long.
@@ -306,6 +320,7 @@ impl Engine for RocksEngine {
     fn write(&self, changes: &Changes) -> Result<(), StoreError> {
         self.health.lock().writing_since = Some(Instant::now());
         let written = self.use_database(|database| {
+            self.check_directory()?;
             database.write(changes)?;
             self.flush_if_logs_missing(database, WalList::after_write);
             let is_due = self.mark.lock().is_due();

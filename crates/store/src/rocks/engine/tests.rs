@@ -79,9 +79,8 @@ async fn reads_fail_while_the_files_cannot_be_reopened() {
     let store = store_with_one_record(&path, AT_ONCE).await;
     store.engine.health.lock().fail("input/output error".to_owned());
     drop(store.engine.database.swap(None));
-    let elsewhere = directory.path().join("elsewhere");
-    fs::rename(&path, &elsewhere).unwrap();
+    fs::create_dir(path.join(PROBE)).unwrap();
     assert!(matches!(store.get(b"before", NOW).await, Err(StoreError::Failing { .. })));
-    fs::rename(&elsewhere, &path).unwrap();
+    fs::remove_dir(path.join(PROBE)).unwrap();
     assert!(store.get(b"before", NOW).await.unwrap().is_some());
 }

@@ -53,7 +53,7 @@ pub(in crate::rocks) async fn make_room(store: &RocksStore) -> Vec<u64> {
 }
 
 fn reopen(store: RocksStore, options: RocksOptions) -> RocksStore {
-    let path = store.path().to_owned();
+    let path = store.directory().to_path_buf();
     drop(store);
     RocksStore::open_with(&path, options, StoreMetrics::default()).unwrap()
 }
