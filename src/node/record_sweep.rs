@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::stores::Stores;
 use waystation_observe::log_limiter;
+use waystation_platform::steady_clock::SteadyClock;
 use waystation_platform::time;
 use waystation_runtime::supervisor::Supervisor;
 use waystation_store::{Records, StoreError};
@@ -29,11 +30,11 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 /// Runs until the node stops.
 pub async fn run(stores: Stores, supervisor: Supervisor) -> Result<(), Infallible> {
-    let started = Instant::now();
+    let (started, clock) = (Instant::now(), SteadyClock::default());
     while supervisor.sleep(INTERVAL).await {
         let shared = stores.database.as_ref().map(|_| &stores.records);
         for records in [&stores.own_records].into_iter().chain(shared).filter(|_| started.elapsed() >= FIRST_SWEEP) {
-            if let Err(error) = sweep(&**records, &supervisor).await {
+            if let Err(error) = sweep(&**records, &clock, &supervisor).await {
                 if let Some(left_out) = log_limiter::once_a_minute(TASK) {
                     tracing::error!(%error, left_out, "could not delete expired records: the next sweep tries again");
                 }
@@ -50,8 +51,8 @@ pub async fn run(stores: Stores, supervisor: Supervisor) -> Result<(), Infallibl
 }
 
 /// Deletes all expired records, unless the node stops meanwhile.
-async fn sweep(records: &dyn Records, supervisor: &Supervisor) -> Result<(), StoreError> {
-    while records.sweep(time::now(), STEP).await? == STEP && supervisor.sleep(PAUSE).await {}
+async fn sweep(records: &dyn Records, clock: &SteadyClock, supervisor: &Supervisor) -> Result<(), StoreError> {
+    while records.sweep(clock.read(time::now()), STEP).await? == STEP && supervisor.sleep(PAUSE).await {}
     Ok(())
 }
 
@@ -70,9 +71,21 @@ mod tests {
             records.put(number.to_string().into(), Record::until("x", Millis(1)), Millis(0)).await.unwrap();
         }
         let begun = Instant::now();
-        sweep(&records, &Supervisor::new()).await.unwrap();
+        sweep(&records, &SteadyClock::default(), &Supervisor::new()).await.unwrap();
         assert_eq!(begun.elapsed(), 2 * PAUSE);
         assert_eq!(records.scan(b"", None, 1, Millis(0)).await.unwrap(), []);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn after_a_jump_of_the_clock_a_record_is_deleted_in_its_own_time() {
+        let (records, clock) = (MemoryRecords::new(1 << 20), SteadyClock::default());
+        let (before, day) = (clock.read(Millis(1_000)), Duration::from_hours(24));
+        records.put("key".into(), Record::until("x", before.plus(day)), before).await.unwrap();
+        for (time, left) in [(day / 2, 1), (day, 0)] {
+            tokio::time::advance(time).await;
+            sweep(&records, &clock, &Supervisor::new()).await.unwrap();
+            assert_eq!(records.scan(b"", None, 1, before).await.unwrap().len(), left);
+        }
     }
 
     #[tokio::test(start_paused = true)]

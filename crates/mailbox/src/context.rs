@@ -12,13 +12,14 @@ use tokio::time::Instant;
 use super::refusal::BlobRefusal;
 use waystation_cluster::Cluster;
 use waystation_cluster::federation_api::{ClusterName, FederationClient};
-use waystation_config::{Config, Limits, MailboxConfig, Service, ServiceSet};
+use waystation_config::{Config, Limits, MailboxConfig, Service, ServiceSet, StorageBackend};
 use waystation_crypto::noise::MAX_FRAME_BYTES;
 use waystation_domain::clock::Millis;
 use waystation_domain::fair_share;
 use waystation_domain::mailbox::{Quota, Usage};
 use waystation_observe::log_limiter::LogLimiter;
 use waystation_observe::metrics::Metrics;
+use waystation_platform::steady_clock::SteadyClock;
 use waystation_platform::time;
 use waystation_runtime::alarm::Alarm;
 use waystation_runtime::budget::Budget;
@@ -41,6 +42,8 @@ pub struct Context {
     pub throttle: Throttle,
     /// Whether `RELAY_SERVICES` has mailboxes.
     is_enabled: bool,
+    /// Whether the store outlives this process.
+    pub is_durable: bool,
     /// The services whose clients need a token.
     pub admitted: Option<ServiceSet>,
     /// The id by which clients know this node's store.
@@ -52,6 +55,8 @@ pub struct Context {
     pub draining: AtomicBool,
     /// Rings during a drain.
     pub alarm: Alarm,
+    /// Blobs age by this clock, so that a jump of the wall clock neither hides nor deletes them.
+    pub clock: SteadyClock,
     log: Mutex<LogLimiter>,
 }
 
@@ -101,6 +106,7 @@ impl Context {
             budget,
             throttle,
             is_enabled: config.services.has(Service::Mailbox),
+            is_durable: config.storage != StorageBackend::Memory,
             admitted: config.auth.as_ref().map(|auth| auth.services),
             store_id,
             cluster,
@@ -108,6 +114,7 @@ impl Context {
             alarm: Alarm::new(&supervisor),
             supervisor,
             draining: AtomicBool::new(false),
+            clock: SteadyClock::new(config.mailbox.ttl),
             log: Mutex::new(LogLimiter::once_a_minute()),
         }
     }
@@ -125,7 +132,19 @@ impl Context {
     pub fn moment(&self) -> Moment {
         let now = time::now();
         let ttl = u64::try_from(self.config.ttl.as_millis()).unwrap_or(u64::MAX);
-        Moment { now, horizon: Millis(now.0.saturating_sub(ttl)) }
+        Moment { now, horizon: Millis(self.clock.read(now).0.saturating_sub(ttl)) }
+    }
+
+    /// The same for a call that deletes what has expired, whose time does not follow a jump of the wall clock.
+    pub fn steady_moment(&self) -> Moment {
+        let at = self.moment();
+        Moment { now: self.clock.read(at.now), ..at }
+    }
+
+    /// The time by which the wall clock has jumped forward, as long as the jump is not believed.
+    pub fn clock_jump(&self) -> Duration {
+        let now = time::now();
+        now.since(self.clock.read(now))
     }
 
     /// Returns the limits to report to a client in `HandshakeAck`. A connection with `noise` has a smaller maximum

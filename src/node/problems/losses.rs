@@ -9,6 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::arrivals::Arrivals;
 use super::ledger::{Ledger, Live, LiveRun, Statement, StoreReport, Topic};
 use super::ledger_file::LedgerFile;
 use super::stamp::Stamped;
@@ -57,6 +58,8 @@ pub struct LossReport {
     cluster: String,
     /// `None` if the store could not be stamped.
     statement: Option<Statement>,
+    /// `None` unless the node keeps its blobs on its disk.
+    arrivals: Option<Arrivals>,
     published: String,
     /// Whether the store's report of damage is in the ledger, but perhaps not in the file yet. The store keeps the
     /// report until it is.
@@ -104,6 +107,7 @@ impl LossReport {
             file,
             cluster,
             statement: stamped.map(|stamped| stamped.statement),
+            arrivals: None,
             published: String::new(),
             has_unsaved_damage: false,
             logged: BTreeMap::new(),
@@ -118,16 +122,22 @@ impl LossReport {
             metrics,
         };
         let handle = Handle { requests: sender, dismissed: this.dismissed.subscribe() };
-        supervisor.spawn_until_stopped("loss report", this.run());
+        supervisor.spawn_until_stopped("loss report", this.run(stores.database.is_none()));
         Arc::new(handle)
     }
 
-    async fn run(mut self) {
+    async fn run(mut self, is_on_disk: bool) {
+        if let Some((disk, statement)) = self.disk.clone().zip(self.statement).filter(|_| is_on_disk) {
+            self.arrivals = Some(Arrivals::read(disk, statement).await);
+        }
         let mut view = self.membership.watch();
         let mut drain = self.drain.watch();
         loop {
             let is_joining = !self.joining.has_ended();
             let was_evacuated = drain.borrow().is_evacuated;
+            if let Some(arrivals) = &mut self.arrivals {
+                let _ = tokio::time::timeout(STORE_TIMEOUT, arrivals.update(self.mailbox.arrived_blobs())).await;
+            }
             view.mark_unchanged();
             let live = self.read_gossip();
             if let Err(error) = self.publish(&live).await
@@ -151,7 +161,8 @@ impl LossReport {
 
     /// Brings the ledger up to date. Returns the live runs.
     fn read_gossip(&mut self) -> Live {
-        let now = time::now();
+        let waystation_store::Moment { now, horizon } = self.mailbox.moment();
+        self.ledger.set_blob_lifetime(now.since(horizon));
         let mut live = Live::new();
         for published in self.membership.published_stores() {
             let report = match published.run == *self.membership.me() {
@@ -180,7 +191,8 @@ impl LossReport {
     fn own_statement(&self) -> Option<Statement> {
         let drain = self.drain.now();
         let is_evacuated = drain.is_evacuated && !matches!(drain.phase, Phase::Serving | Phase::Returning);
-        self.statement.map(|statement| Statement { is_evacuated, ..statement })
+        let statement = Statement { is_evacuated, ..self.statement? };
+        Some(self.arrivals.as_ref().map_or(statement, |arrivals| arrivals.add_to(statement)))
     }
 
     /// Publishes the ledger to the list of problems, the other nodes, the disk and the mailbox service.
@@ -302,6 +314,13 @@ fn describe_loss(topic: Topic, node: &NodeId) -> (Kind, String) {
             format!(
                 "node {node} has come back with an empty data directory, another one or an older copy; the blobs that \
                  it held are not delivered"
+            ),
+        ),
+        Topic::Moves => (
+            Kind::DataLost,
+            format!(
+                "node {node} was restored from a backup that lacks the blobs which had moved to it since; the backups \
+                 of the other nodes have the older ones, see docs/backups.md"
             ),
         ),
         Topic::Damage => (

@@ -23,6 +23,7 @@ use waystation_crypto::identity::ClientId;
 use waystation_domain::clock::{Epoch, MAX_CLOCK_LEAD, Millis};
 use waystation_domain::ids::NodeRun;
 use waystation_domain::principal::Principal;
+use waystation_platform::steady_clock::SteadyClock;
 use waystation_platform::time;
 use waystation_security::blocklist::{Blocklist, Target};
 use waystation_store::StoreError;
@@ -55,6 +56,8 @@ pub struct Blocks {
     pub(super) releases: RwLock<Known<Principal>>,
     pub(super) operator_key: OnceLock<hmac::Key>,
     changes: watch::Sender<u64>,
+    /// A block is forgotten by this clock, so that it is in effect again when a wall clock that has jumped returns.
+    clock: SteadyClock,
 }
 
 impl Blocks {
@@ -147,7 +150,7 @@ impl Blocks {
     }
 
     fn forget_expired(&self) {
-        let (mut known, now) = (self.known.lock(), time::now());
+        let (mut known, now) = (self.known.lock(), self.clock.read(time::now()));
         known
             .extract_if(|_, (_, record)| record.expires_ms <= now.0)
             .for_each(|(target, _)| self.list.set(target, UNIX_EPOCH));

@@ -98,6 +98,8 @@ impl Attachments {
             }
             Err(BlobRefusal::NotFound) => {
                 self.first_stored(attachment).await?.is_some_and(|at| time::now().since(at) >= ABANDONED)
+                    // After a jump, a manifest may only seem to have expired.
+                    && self.context.clock_jump().is_zero()
                     && !self.store.is_clock_doubtful().await
             }
             Ok(_) | Err(_) => false,

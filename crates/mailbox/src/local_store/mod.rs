@@ -56,6 +56,8 @@ pub struct LocalStore {
     pub offloads: Rounds,
     /// The sweep holds the write lock while it has fallen behind, which makes new blobs wait.
     sweep_priority: tokio::sync::RwLock<()>,
+    /// The jump of the wall clock that the last sweep has found.
+    known_jump: Mutex<std::time::Duration>,
     context: Arc<Context>,
     belongings: Belongings,
     out_of_order: OutOfOrderBlobs,
@@ -86,6 +88,7 @@ impl LocalStore {
             sweeps: Rounds::default(),
             offloads: Rounds::default(),
             sweep_priority: tokio::sync::RwLock::default(),
+            known_jump: Mutex::default(),
             context,
             records,
             belongings: Belongings::default(),
@@ -127,6 +130,8 @@ impl LocalStore {
         if matches!(acked, Some(Acked::Blob { .. })) {
             self.context.metrics.mailbox.acknowledged.inc();
             self.context.count_blobs(0, 1);
+        } else if acked.is_some() {
+            self.moves.set_changed();
         }
         Ok(acked)
     }
@@ -137,6 +142,7 @@ impl LocalStore {
         let at = self.context.moment();
         let memory = self.context.config.dedup_memory;
         let purged = self.blobs.purge(mailbox, until, at, memory).await?;
+        self.moves.set_changed();
         self.context.metrics.mailbox.purged.inc_by(purged);
         self.context.count_blobs(0, purged);
         Ok(purged)

@@ -1,8 +1,8 @@
 //! Deletes expired blobs and tombstones. A *sweep* runs at the cleanup interval, and whenever their space is needed.
 //!
 //! A sweep works in steps and normally leaves half of the time to other work. If new blobs arrive faster than it
-//! deletes old ones, it applies backpressure to them, so that expired blobs cannot pile up. No sweep runs while the
-//! node's clock may be wrong, because it could delete blobs that have not expired.
+//! deletes old ones, it applies backpressure to them, so that expired blobs cannot pile up. So that it deletes no
+//! blob early, it goes by the steady clock, and does not run while the node's clock disagrees with those of others.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -12,7 +12,6 @@ use tokio::time::Instant;
 
 use super::LocalStore;
 use waystation_domain::clock::{MAX_CLOCK_LEAD, Millis};
-use waystation_observe::problems::Kind;
 use waystation_platform::time;
 use waystation_store::MAX_SWEEP_STEP;
 
@@ -69,15 +68,8 @@ impl LocalStore {
     /// Deletes all expired blobs and tombstones, step by step. Does nothing if this node's clock disagrees with the
     /// other nodes' clocks, or if another node is sweeping the same store.
     pub async fn sweep(&self) {
-        let is_doubtful = self.is_clock_doubtful().await;
-        self.blobs.set_clock_check((!is_doubtful).then(|| self.context.moment().now));
-        let detail = "the clock differs from those of other nodes by more than an hour, so expired blobs stay";
-        self.context.metrics.problems.set(Kind::ClockWrong, "", is_doubtful.then_some(detail));
-        if is_doubtful {
-            return tracing::error!(
-                "the clocks of this node and of others differ by more than an hour; expired blobs stay on disk until the \
-                 clocks agree. Check the time synchronization of all nodes"
-            );
+        if !self.check_clock().await {
+            return;
         }
         let _lease = match self.sweep_lease.try_acquire().await {
             Ok(Some(lease)) => lease,
@@ -92,7 +84,7 @@ impl LocalStore {
         let mut priority = None;
         loop {
             let (begun, stored) = (Instant::now(), metrics.stored.get());
-            match self.blobs.sweep(self.context.moment(), step).await {
+            match self.blobs.sweep(self.context.steady_moment(), step).await {
                 Ok(swept) => {
                     metrics.expired.inc_by(swept.blobs as u64);
                     if swept.blobs + swept.tombstones < step {

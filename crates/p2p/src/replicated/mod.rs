@@ -26,6 +26,7 @@ use waystation_cluster::resync::Resync;
 use waystation_domain::clock::Epoch;
 use waystation_domain::ids::NodeRun;
 use waystation_observe::log_limiter::LogLimiter;
+use waystation_platform::steady_clock::SteadyClock;
 use waystation_platform::time;
 use waystation_store::{Records, StoreError};
 
@@ -121,10 +122,12 @@ impl<E: Replicated> ReplicatedTable<E> {
         let this = self.clone();
         context.spawn_named(E::NAME, async move { this.inner.resync.run(RETRY, |to| this.resend(to)).await });
         let this = self.clone();
+        // Entries are served until they are removed, so a clock that was corrected must not keep them for long.
+        let clock = SteadyClock::new(Duration::from_hours(24));
         context.spawn_every(EXPIRY_INTERVAL, E::NAME, move || {
             let (replaced, (entries, bytes)) = {
                 let mut table = this.lock();
-                (table.expire(time::now(), MAX_EXPIRED), table.size())
+                (table.expire(clock.read(time::now()), MAX_EXPIRED), table.size())
             };
             E::set_metrics(&this.inner.context.metrics.p2p, entries, bytes);
             if !replaced.is_empty() {

@@ -56,12 +56,21 @@ pub struct Statement {
     pub previous_run: u64,
     /// Whether the node has been evacuated, so that other stores have all its data.
     pub is_evacuated: bool,
+    /// When blobs have last moved to the store; zero if none have.
+    #[serde(default)]
+    pub last_arrival: u64,
+    /// For a restored store: the time up to which its backup has all blobs that had moved to the node.
+    #[serde(default)]
+    pub restored_arrivals: Option<u64>,
 }
 
 impl Statement {
     /// The statement of a node that keeps nothing on disk.
-    pub const IN_MEMORY: Self =
-        Self { store: UNKNOWN_STORE, origin: Origin::Found, previous_run: 0, is_evacuated: false };
+    pub const IN_MEMORY: Self = Self::new(UNKNOWN_STORE, Origin::Found, 0);
+
+    pub const fn new(store: u64, origin: Origin, previous_run: u64) -> Self {
+        Self { store, origin, previous_run, is_evacuated: false, last_arrival: 0, restored_arrivals: None }
+    }
 }
 
 /// The statement of a live run, if it has arrived.
@@ -92,6 +101,8 @@ pub enum Topic {
     Run,
     /// Damaged files that a node has found.
     Damage,
+    /// Blobs that had moved to a node after the backup from which it was restored.
+    Moves,
 }
 
 /// Identifies an entry.
@@ -99,7 +110,7 @@ pub enum Topic {
 pub struct Key {
     pub node: NodeId,
     pub topic: Topic,
-    /// The generation of the run, or the time at which the damage was found.
+    /// The generation of the run, the time at which the damage was found, or the id of the restored store.
     pub at: u64,
 }
 
@@ -128,9 +139,15 @@ struct Entry {
     state: State,
     /// When the entry got its state; zero while the run is live.
     since: Millis,
+    /// See [`Statement::last_arrival`].
+    last_arrival: u64,
 }
 
 impl Entry {
+    fn new(state: State, since: Millis) -> Self {
+        Self { store: UNKNOWN_STORE, state, since, last_arrival: 0 }
+    }
+
     /// Moves to `state` if that is a later one, and notes the time if the entry has none yet.
     fn advance(&mut self, state: State, since: Millis) {
         if state > self.state || (state == self.state && self.since == Millis(0)) {
@@ -169,19 +186,16 @@ impl Ledger {
             // Gossip remembers a run for an hour, even after a later run has continued it. The entry that was dropped
             // then must not come back.
             if self.entries.contains_key(&key) || !live.contains_key(&run.node) {
-                self.merge(key, Entry { store: UNKNOWN_STORE, state, since: now });
+                self.merge(key, Entry::new(state, now));
             }
         }
         for (node, run) in live {
-            let (store, state) = match run.report {
-                _ if run.shares_store => continue,
-                StoreReport::NotYet => continue,
-                StoreReport::Stated(statement) => {
-                    (statement.store, if statement.is_evacuated { State::Empty } else { State::Open })
-                }
-            };
-            let key = Key { node: node.clone(), topic: Topic::Run, at: run.run };
-            self.entries.insert(key, Entry { store, state, since: Millis(0) });
+            let StoreReport::Stated(Statement { store, is_evacuated, last_arrival, .. }) = run.report else { continue };
+            if !run.shares_store {
+                let key = Key { node: node.clone(), topic: Topic::Run, at: run.run };
+                let state = if is_evacuated { State::Empty } else { State::Open };
+                self.entries.insert(key, Entry { store, state, since: Millis(0), last_arrival });
+            }
         }
     }
 
@@ -189,6 +203,7 @@ impl Ledger {
     /// the gossip of all other nodes first, because they may know that a run was evacuated.
     pub fn judge(&mut self, live: &Live, now: Millis) {
         self.drop_continued(live);
+        self.find_lost_arrivals(live, now);
         self.entries.retain(|key, entry| {
             if is_live(key, live) {
                 return true;
@@ -203,6 +218,20 @@ impl Ledger {
         if self.entries.len() > MAX_ENTRIES {
             let kept = self.by_importance().into_iter().take(MAX_ENTRIES);
             self.entries = kept.map(|(key, entry)| (key.clone(), *entry)).collect();
+        }
+    }
+
+    /// Records a loss for each restored node to which blobs had moved after its backup. They may be older than all
+    /// backups, so the operator would not expect them to be gone.
+    fn find_lost_arrivals(&mut self, live: &Live, now: Millis) {
+        for (node, run) in live {
+            let StoreReport::Stated(Statement { store, restored_arrivals: Some(restored), .. }) = run.report else {
+                continue;
+            };
+            let mut earlier = self.entries.iter().filter(|(key, _)| key.node == *node && key.at < store);
+            if earlier.any(|(_, entry)| entry.last_arrival > restored) {
+                self.merge(Key { node: node.clone(), topic: Topic::Moves, at: store }, Entry::new(State::Loss, now));
+            }
         }
     }
 
@@ -223,19 +252,24 @@ impl Ledger {
 
     /// Records that a node has found damaged files.
     pub fn add_damage(&mut self, node: NodeId, now: Millis) {
-        let entry = Entry { store: UNKNOWN_STORE, state: State::Loss, since: now };
+        let entry = Entry::new(State::Loss, now);
         self.merge(Key { node, topic: Topic::Damage, at: now.0 }, entry);
+    }
+
+    /// Sets how old the oldest blobs may be. After a jump of the clock, they seem older than the relay keeps any.
+    pub fn set_blob_lifetime(&mut self, lifetime: Duration) {
+        self.blob_lifetime = lifetime.max(DEAD_MEMORY);
     }
 
     /// Records that the store of this run is now used under another node id.
     pub fn add_renamed(&mut self, node: NodeId, run: u64, now: Millis) {
-        let entry = Entry { store: UNKNOWN_STORE, state: State::Resolved, since: now };
+        let entry = Entry::new(State::Resolved, now);
         self.merge(Key { node, topic: Topic::Run, at: run }, entry);
     }
 
     /// Records a database that has no running node as if it were a lost node, so that its dismissal reaches all stores.
     pub fn add_database(&mut self, store: NodeId, now: Millis) {
-        let entry = Entry { store: UNKNOWN_STORE, state: State::HeldBlobs, since: now };
+        let entry = Entry::new(State::HeldBlobs, now);
         self.merge(Key { node: store, topic: Topic::Run, at: now.0 }, entry);
     }
 
@@ -327,6 +361,7 @@ impl Ledger {
     fn merge(&mut self, key: Key, other: Entry) {
         let entry = self.entries.entry(key).or_insert(other);
         entry.store = entry.store.max(other.store);
+        entry.last_arrival = entry.last_arrival.max(other.last_arrival);
         entry.advance(other.state, other.since);
     }
 
