@@ -289,7 +289,7 @@ async def test_a_lost_secret_does_not_open_a_node(tmp_path):
     async def refuses(lines: str, reason: str) -> None:
         await start_with(lines)
         node = (await compose("ps", "--all", "--quiet", "us-1")).strip()
-        await asyncio.to_thread(until, f"the node refuses {lines!r}", lambda: inspect(node)["State"]["ExitCode"] == 64)
+        await asyncio.to_thread(until, f"the node refuses {lines!r}", lambda: inspect(node)["RestartCount"])
         assert reason in last_words(node, 20)
 
     await start_with(f"RELAY_AUTH_SECRET={secret}")

@@ -21,7 +21,7 @@ async def remove():
     await run(f"""
         {UNINSTALL} relay --ignore-not-found
         kubectl delete sts,job,svc,pdb,sa,role,rolebinding,pvc --selector app.kubernetes.io/instance=relay
-        kubectl delete secret {NAME}-cluster {NAME}-admin --ignore-not-found""")
+        kubectl delete secret {NAME}-cluster {NAME}-admin {NAME}-auth --ignore-not-found""")
 
 
 async def service(namespace="default"):
