@@ -102,11 +102,14 @@ fn dispatch(arguments: Arguments, environment: BTreeMap<String, OsString>) -> Re
     Ok(())
 }
 
-/// A node whose id was taken must not be started again. It would take the id back, and the two would stop each other for
-/// ever. Starting again does not help beside a node that is too old either.
+/// Starting a node again does not help while another process has its id, beside a node that is too old, or without the
+/// key for tokens.
 fn failure_of_node(error: anyhow::Error) -> Failure {
-    let is_outdated = matches!(error.downcast_ref(), Some(StartError::Outdated(_)));
-    if error.is::<Superseded>() || is_outdated { Failure::Usage(error) } else { Failure::Run(error) }
+    let is_refused = matches!(
+        error.downcast_ref(),
+        Some(StartError::Outdated(_) | StartError::Superseded(_) | StartError::NoKey { .. })
+    );
+    if error.is::<Superseded>() || is_refused { Failure::Usage(error) } else { Failure::Run(error) }
 }
 
 /// Base URL of the node on this machine for probes. Health checks know two exit codes, so a wrong configuration is an

@@ -67,7 +67,7 @@ fn refused_tokens(party: &str) -> String {
 
 /// Returns whether the clients of `service` need a token, as a value to compare.
 fn admission(config: &Config, name: &'static str, service: Service, party: &str) -> Agreement {
-    let needs_token = config.auth.as_ref().is_some_and(|auth| auth.services.has(service));
+    let needs_token = config.needs_token(service);
     let (closed, open) = if needs_token { ("here", "there") } else { ("there", "here") };
     let warning = format!(
         "admission differs: {} clients need a token {closed} but not {open}, so strangers reach both {party}s",

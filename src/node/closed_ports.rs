@@ -18,7 +18,7 @@ pub async fn report(config: &Config, node: &Node) {
 }
 
 /// The port of a libp2p listener, with its IP address.
-fn socket_address(listening: &Multiaddr) -> Option<SocketAddr> {
+pub fn socket_address(listening: &Multiaddr) -> Option<SocketAddr> {
     let mut ip = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
     for part in listening {
         match part {

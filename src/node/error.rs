@@ -43,6 +43,20 @@ pub enum StartError {
         /// The file in which the node remembers the database.
         file: PathBuf,
     },
+    /// The node has no key for tokens, although its store or its cluster has required them.
+    #[error(
+        "this node has no key for tokens, but {reason}: set RELAY_AUTH_SECRET, RELAY_AUTH_ISSUER or RELAY_AUTH_JWKS. \
+         To admit everybody, set RELAY_AUTH_SERVICES=none"
+    )]
+    NoKey {
+        /// What has required them.
+        reason: String,
+    },
+    /// The node has no key for tokens, and its store cannot say whether it has required them.
+    #[error(
+        "cannot read whether the store has required tokens ({0}): to admit everybody, set RELAY_AUTH_SERVICES=none"
+    )]
+    TokensUnknown(waystation_store::StoreError),
     /// The cluster's keys could not be made.
     #[error(transparent)]
     Secret(#[from] waystation_security::cluster_secret::SecretError),
@@ -58,6 +72,9 @@ pub enum StartError {
     /// The cluster has a node whose release is too old.
     #[error(transparent)]
     Outdated(#[from] waystation_cluster::membership::OutdatedNode),
+    /// Another process runs under this node's id.
+    #[error(transparent)]
+    Superseded(#[from] waystation_cluster::view::Superseded),
     /// TLS for push calls could not be set up.
     #[error("TLS for push calls (RELAY_VAULT_PUSH_URL) could not be set up: {0}")]
     Push(#[from] rustls::Error),

@@ -19,8 +19,8 @@ pub struct Greeting<'a> {
     pub public: SocketAddr,
     /// The address of the TLS port, if there is one.
     pub tls: Option<SocketAddr>,
-    /// Whether the node runs its own TURN server.
-    pub has_turn: bool,
+    /// The line that says which doors are open to whom.
+    pub doors: &'a str,
     /// The word that runs this binary in a shell; see [`program`].
     pub program: &'a str,
 }
@@ -28,9 +28,7 @@ pub struct Greeting<'a> {
 impl Greeting<'_> {
     /// Returns the lines. The first is empty, to set them apart from the log.
     pub fn text(&self) -> String {
-        let mut lines = vec![String::new(), self.addresses()];
-        lines.extend(self.access());
-        lines.extend(self.other_ports());
+        let mut lines = vec![String::new(), self.addresses(), self.doors.to_owned()];
         lines.extend(self.next_steps());
         lines.join("\n")
     }
@@ -42,34 +40,6 @@ impl Greeting<'_> {
         };
         let tls = self.tls.map(|address| format!(", and with TLS on {}", place(address))).unwrap_or_default();
         format!("Waystation listens on {}{tls}.", place(self.public))
-    }
-
-    /// Says who may use the mailboxes and vaults; `None` if the node offers neither.
-    fn access(&self) -> Option<String> {
-        let services = [(Service::Mailbox, "mailboxes"), (Service::Vault, "vaults")];
-        let offered = services.into_iter().filter(|(service, _)| self.config.services.has(*service));
-        let (closed, open): (Vec<_>, Vec<_>) = offered.partition(|(service, _)| self.needs_token(*service));
-        let is_local = self.tls.iter().chain([&self.public]).all(|address| address.ip().is_loopback());
-        let users = if is_local { "Only programs on this machine" } else { "Everybody who can reach it" };
-        Some(match (closed.first(), open.first()) {
-            (None, None) => return None,
-            (None, Some(_)) => format!("{users} may use it, without a token."),
-            (Some(_), None) => "Only holders of a token may use it.".to_owned(),
-            (Some((_, closed)), Some((_, open))) => {
-                format!("Only holders of a token may use its {closed}. {users} may use its {open}.")
-            }
-        })
-    }
-
-    /// Mentions the services to which the line about access does not apply.
-    fn other_ports(&self) -> Option<String> {
-        let services = match (self.config.p2p.enabled, self.has_turn) {
-            (true, true) => "The libp2p relay and the TURN server have their",
-            (true, false) => "The libp2p relay has its",
-            (false, true) => "The TURN server has its",
-            (false, false) => return None,
-        };
-        Some(format!("{services} own ports and rules of access."))
     }
 
     /// Suggests commands, but only such that work with this node's settings.
@@ -95,7 +65,7 @@ impl Greeting<'_> {
             format!(r#"echo "Hello, Bob" | {program} send{url} --key alice.key "$({program} id --key bob.key)""#),
             format!("{program} receive{url} --key bob.key"),
         ];
-        let Some(auth) = config.auth.as_ref().filter(|_| self.needs_token(Service::Mailbox)) else {
+        let Some(auth) = config.auth.as_ref().filter(|_| config.needs_token(Service::Mailbox)) else {
             return commands("To send a first message,", exchange);
         };
         if auth.secret.is_none() {
@@ -113,10 +83,6 @@ impl Greeting<'_> {
             false => "To send a first message,",
         };
         commands(introduction, [token].into_iter().chain(exchange))
-    }
-
-    fn needs_token(&self, service: Service) -> bool {
-        self.config.auth.as_ref().is_some_and(|auth| auth.services.has(service))
     }
 }
 
@@ -151,15 +117,14 @@ mod tests {
 
     fn text(settings: &[(&str, &str)]) -> String {
         let config = Config::from_pairs(settings.iter().copied()).unwrap();
-        Greeting { config: &config, public: config.listen, tls: None, has_turn: true, program: PROGRAM }.text()
+        Greeting { config: &config, public: config.listen, tls: None, doors: "Open to some.", program: PROGRAM }.text()
     }
 
     #[test]
-    fn a_node_without_settings_is_open_and_suggests_commands_without_options() {
+    fn a_node_without_settings_suggests_commands_without_options() {
         let expected = r#"
 Waystation listens on port 8080 of all addresses of this machine.
-Everybody who can reach it may use it, without a token.
-The libp2p relay and the TURN server have their own ports and rules of access.
+Open to some.
 To send a first message, type in another terminal:
 
   echo "Hello, Bob" | waystation send --key alice.key "$(waystation id --key bob.key)"
@@ -172,19 +137,14 @@ To send a first message, type in another terminal:
         let provider = [("RELAY_AUTH_ISSUER", "https://id.example"), ("RELAY_AUTH_AUDIENCE", "relay")];
         let proxied = |proxies| [("RELAY_PROXY_PROTOCOL", "clients"), ("RELAY_TRUSTED_PROXIES", proxies)];
         type Settings<'a> = &'a [(&'a str, &'a str)];
-        let cases: [(Settings<'_>, &str, &str); 11] = [
-            (&[("HOST", "127.0.0.1")], "on 127.0.0.1:8080.\nOnly programs on this machine", "--url"),
+        let cases: [(Settings<'_>, &str, &str); 10] = [
+            (&[("HOST", "127.0.0.1")], "on 127.0.0.1:8080.\n", "--url"),
             (&[("PORT", "9000")], "receive --url ws://127.0.0.1:9000 --key", "TOKEN"),
-            (&[("HOST", "2001:db8::1")], "send --url 'ws://[2001:db8::1]:8080' --key", "Only"),
-            (&[SECRET], "WAYSTATION_TOKEN=\"$(waystation token --subject me)\"", "Everybody"),
+            (&[("HOST", "2001:db8::1")], "send --url 'ws://[2001:db8::1]:8080' --key", "TOKEN"),
+            (&[SECRET], "WAYSTATION_TOKEN=\"$(waystation token --subject me)\"", "provider"),
             (&provider, "a token of your provider", "waystation token"),
-            (
-                &[SECRET, ("RELAY_AUTH_SERVICES", "vault")],
-                "its vaults. Everybody who can reach it may use its mail",
-                "TOKEN",
-            ),
+            (&[SECRET, ("RELAY_AUTH_SERVICES", "vault")], "waystation send", "TOKEN"),
             (&[("RELAY_SERVICES", "vault")], "waystation health http://127.0.0.1:8080", "send"),
-            (&[("RELAY_SERVICES", "p2p,turn")], "their own ports", "may use"),
             (&[("RELAY_REQUIRE_NOISE_ENCRYPTION", "true")], "waystation health", "send"),
             (&proxied("127.0.0.0/8"), "through your proxy", "waystation"),
             (&proxied("10.0.0.0/8"), "waystation send", "proxy"),
@@ -196,11 +156,11 @@ To send a first message, type in another terminal:
     }
 
     #[test]
-    fn a_public_tls_port_opens_a_node_whose_client_port_is_local() {
+    fn the_tls_port_is_named_too() {
         let config = Config::from_pairs([("HOST", "127.0.0.1")]).unwrap();
         let tls = Some((Ipv4Addr::UNSPECIFIED, 443).into());
-        let text = Greeting { config: &config, public: config.listen, tls, has_turn: false, program: PROGRAM }.text();
-        assert!(text.contains("with TLS on port 443 of all addresses of this machine.\nEverybody"), "{text}");
+        let text = Greeting { config: &config, public: config.listen, tls, doors: "", program: PROGRAM }.text();
+        assert!(text.contains("with TLS on port 443 of all addresses of this machine."), "{text}");
     }
 
     #[test]

@@ -65,11 +65,15 @@ impl Start<'_> {
                 .spawn("metrics port", metrics_port::run(edge, listener, metrics_routes.router(), closing.clone()));
         }
         let tls = Tls::default();
-        let serve = |listener, tls| accept::run(edge.clone(), listener, tls, public_routes.router(), closing.clone());
+        let serve = |listener, tls, router| accept::run(edge.clone(), listener, tls, router, closing.clone());
         if let Some(listener) = for_tls {
-            supervisor.spawn("TLS port", serve(listener, Some(tls.clone())));
+            supervisor.spawn("TLS port", serve(listener, Some(tls.clone()), public_routes.router()));
         }
-        supervisor.spawn("public port", serve(public, None));
+        let plain_routes = match config.is_plain_port_local {
+            true => routes::local_clients_only(public_routes.router(), edge.clone()),
+            false => public_routes.router(),
+        };
+        supervisor.spawn("public port", serve(public, None, plain_routes));
         HttpPorts { edge, tls, public_routes, metrics_routes }
     }
 
@@ -103,7 +107,9 @@ impl Start<'_> {
         let services = Services {
             edge: http.edge.clone(),
             gate: ServiceGate::new(config.services, self.metrics.clone()),
-            passes: auth.as_ref().map(|_| Passes::start(config, node.cluster.records.clone(), &self.supervisor)),
+            passes: auth
+                .as_ref()
+                .map(|auth| Passes::start(config, node.cluster.records.clone(), auth.is_withdrawn(), &self.supervisor)),
             auth,
             turn: turn.map(Arc::new),
             vault: node.vault.clone(),

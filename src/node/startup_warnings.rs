@@ -31,10 +31,10 @@ pub fn log(config: &Config) {
     }
 }
 
-/// Says who may use the node, and which keys sign their tokens.
+/// Says whether clients need tokens, and which keys sign them.
 pub fn log_admission(config: &Config) {
     let Some(auth) = &config.auth else {
-        return tracing::info!("admission is off, so anybody who reaches this node may use it: see docs/admission.md");
+        return tracing::info!("admission is off, so no client needs a token: see docs/admission.md");
     };
     let sources = auth.issuers().into_iter().filter_map(|issuer| match issuer.public_keys? {
         JwksSource::Discovery(_) => Some(format!("discovery at {}", shown_url(&issuer.name?))),
@@ -42,9 +42,6 @@ pub fn log_admission(config: &Config) {
     });
     let keys = Vec::from_iter(sources.chain(auth.secret.as_ref().map(|_| "the secret".to_owned()))).join(", ");
     tracing::info!(keys, "admission is {}", config.admission());
-    if config.metrics.public && config.metrics.token.is_none() {
-        tracing::info!("anybody may still read /metrics: set RELAY_METRICS_TOKEN to prevent that");
-    }
 }
 
 /// Describes which of the given relays have an effect, if the name of the setting suggests something else.

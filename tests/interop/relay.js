@@ -7,7 +7,8 @@ import { until, within } from './until.js'
 export class Relay {
   // Starts a node with the default services and store, and waits until it accepts clients. It ends with the test `t`.
   static async start (t, name, settings) {
-    const own = { RELAY_NODE_ID: name, RELAY_SERVICES: undefined, RELAY_STORAGE_BACKEND: undefined }
+    const defaults = { RELAY_SERVICES: undefined, RELAY_STORAGE_BACKEND: undefined }
+    const own = { ...defaults, RELAY_NODE_ID: name, RELAY_PUBLIC_METRICS: 'true' }
     const node = await within(`${name} serves`, startNode(t, { ...own, ...settings }))
     const http = `http://127.0.0.1:${node.port}`
     await withLogs([{ name, ...node }], until(`${name} is ready`, async () =>

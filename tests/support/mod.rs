@@ -88,6 +88,8 @@ pub const SEED: u8 = 7;
 pub const DEFAULTS: &[(&str, &str)] = &[
     ("RELAY_P2P_ENABLED", "false"),
     ("RELAY_TURN_EXTERNAL", "true"),
+    // Tests read them at the client port, also where tokens are required.
+    ("RELAY_PUBLIC_METRICS", "true"),
     ("RELAY_VAULT_RATE_LIMIT", "1000000"),
     ("RELAY_ADDRESS_RATE_LIMIT", "1000000"),
     ("RELAY_CONNECTION_RATE_LIMIT", "1000000"),

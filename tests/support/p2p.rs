@@ -9,9 +9,10 @@ use waystation::cluster::index::Topic;
 use super::peer::TestPeer;
 use super::{TestNode, in_time, until};
 
-/// Serves peers over all transports, on free ports.
+/// Serves peers over all transports, on free ports, and gives them TURN credentials although tests set a secret.
 pub const P2P: &[(&str, &str)] = &[
     ("RELAY_P2P_ENABLED", "true"),
+    ("RELAY_TURN_P2P_CREDENTIALS", "true"),
     ("RELAY_P2P_LISTEN", "/ip4/127.0.0.1/tcp/0,/ip4/127.0.0.1/udp/0/quic-v1,/ip4/127.0.0.1/tcp/0/ws"),
 ];
 

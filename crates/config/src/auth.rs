@@ -8,20 +8,16 @@ use ipnet::IpNet;
 use super::auth_values::{Location, services, signing_secret, texts};
 use super::error::ConfigError;
 use super::issuers::{self, Issuer, JwksSource};
-use super::origin::LayerKind;
 use super::secret::Secret;
 use super::service_set::{Service, ServiceSet};
 use super::setting::Setting;
 use super::typed::Typed;
 use super::values::Values;
-use super::{check, parse, secondary, table};
-
-/// The defaults for mailbox clients with a token. The rate is enough for a shared drawing at 30 updates a second, and
-/// only bytes limit a backlog, because a lively group writes more short lines than any fixed number.
-const ADMITTED_DEFAULTS: [(&Setting, &str); 2] = [(&table::RATE_LIMIT, "3000"), (&table::MAX_BLOBS_PER_USER, "0")];
+use super::{Config, check, parse, secondary, table};
 
 /// The settings that turn admission on.
-const KEYS: [&Setting; 4] = [&table::AUTH_SECRET, &table::AUTH_SECRET_FILE, &table::AUTH_JWKS, &table::AUTH_ISSUER];
+pub(super) const KEYS: [&Setting; 4] =
+    [&table::AUTH_SECRET, &table::AUTH_SECRET_FILE, &table::AUTH_JWKS, &table::AUTH_ISSUER];
 
 const PLAIN_HTTP: &str = "(http:// works only on loopback and in RELAY_AUTH_HTTP_NETWORKS)";
 
@@ -74,10 +70,11 @@ impl AuthConfig {
             }
         }
         if !has_keys(values) {
-            // An operator who sets a claim means to require tokens. A misspelt name of the key's setting must not leave
-            // the relay open.
+            // An operator who sets a claim, or lists services, means to require tokens. A key that is missing, or whose
+            // setting is misspelt, must not leave the relay open.
             let has_claim = values.is_given(&table::AUTH_AUDIENCE) || values.is_given(&table::AUTH_AUDIENCE_CLAIM);
-            return if has_claim { Err(ConfigError::ClaimsWithoutKeys) } else { Ok(None) };
+            let has_services = values.is_chosen(&table::AUTH_SERVICES) && !is_waived(values);
+            return if has_claim || has_services { Err(ConfigError::ClaimsWithoutKeys) } else { Ok(None) };
         }
         let config = Self {
             secondary_secret: secondary_secret(values)?,
@@ -151,49 +148,54 @@ impl AuthConfig {
             Ok(())
         }
     }
+
+    /// Returns warnings about keys that admit nobody, or fewer users than the operator has meant.
+    pub(super) fn notes(&self, values: &Values) -> Vec<String> {
+        let note = |issuer: Issuer| {
+            if issuer.keys_in_file().is_some_and(|keys| keys.is_empty()) {
+                return Some("RELAY_AUTH_JWKS holds no keys, so it admits nobody".to_owned());
+            }
+            let name = issuer.name.filter(|_| issuer.public_keys.is_none() && self.secret.is_none())?;
+            Some(format!("the issuer {name:?} has no keys, because RELAY_AUTH_JWKS belongs to the first issuer only"))
+        };
+        let lost_secret = values.left_empty_as(&table::AUTH_SECRET).filter(|_| self.secret.is_none());
+        let lost_secret =
+            lost_secret.map(|name| format!("{name} is set but empty, so only the provider's tokens are admitted"));
+        self.issuers().into_iter().filter_map(note).chain(lost_secret).collect()
+    }
 }
 
-fn has_keys(values: &Values) -> bool {
+impl Config {
+    /// Whether the clients of `service` need a token.
+    #[must_use]
+    pub fn needs_token(&self, service: Service) -> bool {
+        self.auth.as_ref().is_some_and(|auth| auth.services.has(service))
+    }
+
+    /// Says whether admission is on, and for which of the node's services.
+    #[doc(hidden)]
+    pub fn admission(&self) -> String {
+        if self.auth.is_none() {
+            return "off".to_owned();
+        }
+        let is_closed = |service: &Service| self.services.has(*service) && self.needs_token(*service);
+        let closed = Vec::from_iter(Service::ALL.into_iter().filter(is_closed).map(Service::name));
+        format!("on for {}", if closed.is_empty() { "TURN credentials only".to_owned() } else { closed.join(" and ") })
+    }
+}
+
+pub(super) fn has_keys(values: &Values) -> bool {
     KEYS.iter().any(|setting| values.is_given(setting))
 }
 
-/// Returns warnings about a relay that may be open by mistake, and about issuers whose tokens would all be refused.
-pub(super) fn notes(values: &Values, config: Option<&AuthConfig>) -> Vec<String> {
-    let Some(config) = config else {
-        let empty = KEYS.iter().find_map(|setting| values.left_empty_as(setting));
-        let note = |name| format!("{name} is set but empty, so admission is off and anybody may use this relay");
-        return empty.map(note).into_iter().collect();
-    };
-    let note = |issuer: Issuer| {
-        if issuer.keys_in_file().is_some_and(|keys| keys.is_empty()) {
-            return Some("RELAY_AUTH_JWKS holds no keys, so it admits nobody".to_owned());
-        }
-        let name = issuer.name.filter(|_| issuer.public_keys.is_none() && config.secret.is_none())?;
-        Some(format!("the issuer {name:?} has no keys, because RELAY_AUTH_JWKS belongs to the first issuer only"))
-    };
-    let lost_secret = values.left_empty_as(&table::AUTH_SECRET).filter(|_| config.secret.is_none());
-    let lost_secret =
-        lost_secret.map(|name| format!("{name} is set but empty, so only the provider's tokens are admitted"));
-    config.issuers().into_iter().filter_map(note).chain(lost_secret).collect()
+/// [`Config::needs_token`], before the settings are checked.
+pub(super) fn needs_token(values: &Values, service: Service) -> bool {
+    has_keys(values) && values.required(&table::AUTH_SERVICES, services).is_ok_and(|closed| closed.has(service))
 }
 
-/// Chooses the defaults of the limits that depend on other settings. A limit that the operator has set stays in effect.
-pub(super) fn apply_defaults(values: &mut Values) {
-    let default_of =
-        |values: &Values, setting| values.origin(setting).filter(|of| of.layer == LayerKind::Default).cloned();
-    if has_keys(values) && values.required(&table::AUTH_SERVICES, services).is_ok_and(|of| of.has(Service::Mailbox)) {
-        for (setting, default) in ADMITTED_DEFAULTS {
-            if let Some(origin) = default_of(values, setting) {
-                values.replace(setting, origin, default);
-            }
-        }
-    }
-    if default_of(values, &table::SUBJECT_MESSAGE_RATE_LIMIT).is_some()
-        && let Some(origin) = values.origin(&table::SUBJECT_RATE_LIMIT).filter(|of| of.layer != LayerKind::Default)
-        && let Ok(rate) = values.non_zero(&table::SUBJECT_RATE_LIMIT)
-    {
-        values.replace(&table::SUBJECT_MESSAGE_RATE_LIMIT, origin.clone(), &rate.to_string());
-    }
+/// Whether the operator has set `RELAY_AUTH_SERVICES=none`.
+pub(super) fn is_waived(values: &Values) -> bool {
+    values.required(&table::AUTH_SERVICES, services) == Ok(ServiceSet::of(|_| false))
 }
 
 impl TokenSettings {
@@ -230,7 +232,7 @@ mod tests {
     #[test]
     fn settings_that_would_admit_strangers_stop_the_start() {
         let audience = ("RELAY_AUTH_AUDIENCE", "chat");
-        let cases: [(&[_], _); 11] = [
+        let cases: [(&[_], _); 12] = [
             (&[("RELAY_AUTH_ISSUER", "https://id.example")], "set RELAY_AUTH_AUDIENCE"),
             (&[("RELAY_AUTH_ISSUER", "http://id.example"), audience], "RELAY_AUTH_HTTP_NETWORKS"),
             (&[("RELAY_AUTH_ISSUER", "https://id.example"), ("RELAY_AUTH_DISCOVERY", "no"), audience], "would be open"),
@@ -242,6 +244,7 @@ mod tests {
             (&[("RELAY_AUTH_JWKS", "http://id.example/keys"), audience], "https://"),
             (&[("RELAY_AUTH_JWKS_URL", "https://id.example/keys")], "unprotected"),
             (&[audience], "would be open"),
+            (&[("RELAY_AUTH_SERVICES", "all")], "would be open"),
         ];
         for (pairs, expected) in cases {
             let error = Config::from_pairs(pairs.iter().copied()).unwrap_err().to_string();
@@ -251,15 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn each_service_that_stays_open_has_a_warning() {
-        let notes = |pairs: &[_]| Config::from_pairs(pairs.iter().copied()).unwrap().notes.join("\n");
-        let half_open = notes(&[SECRET, ("RELAY_AUTH_SERVICES", "mailbox")]);
-        for service in ["use vaults", "use the libp2p relay", "use TURN"] {
-            assert!(half_open.contains(service), "{half_open}");
-        }
-        assert!(!half_open.contains("use mailboxes"));
-        assert_eq!(notes(&[SECRET, ("RELAY_SERVICES", "vault,mailbox,turn")]), "");
-        assert_eq!(notes(&[]), "");
+    fn services_are_taken_as_people_type_them() {
         for all in ["vault,mailbox,p2p", "Vaults, mailboxes, libp2p", "all"] {
             let config = Config::from_pairs([SECRET, ("RELAY_AUTH_SERVICES", all)]).unwrap();
             assert_eq!((config.notes.len(), &*config.admission()), (0, "on for vault and mailbox and p2p"));
@@ -267,13 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_key_that_leaves_the_relay_open_has_a_warning() {
-        for (setting, empty) in super::KEYS.iter().zip(["", " \r\n", "\"\"", "''"]) {
-            let notes = Config::from_pairs([(setting.name, empty)]).unwrap().notes;
-            assert!(notes[0].starts_with(&format!("{} is set but empty", setting.name)), "{notes:?}");
-        }
-        let closed = Config::from_pairs([SECRET, ("RELAY_AUTH_JWKS", ""), ("RELAY_SERVICES", "mailbox")]).unwrap();
-        assert!(closed.notes.is_empty());
+    fn an_empty_secret_beside_a_provider_has_a_warning() {
         let provider = [(SECRET.0, ""), ("RELAY_AUTH_ISSUER", "https://id.test"), ("RELAY_AUTH_AUDIENCE", "chat")];
         assert!(Config::from_pairs(provider).unwrap().notes.concat().contains("RELAY_AUTH_SECRET is set but empty"));
     }

@@ -43,8 +43,11 @@ pub(super) fn signing_secret(bytes: &[u8]) -> Option<Secret> {
     parse::secret(bytes).filter(|secret| secret.expose().len() >= MIN_SIGNING_SECRET_BYTES && !is_key)
 }
 
-/// Parses the services that ask for a token. The protocol of TURN has no place for one.
+/// Parses the services that ask for a token, or `none`. The protocol of TURN has no place for one.
 pub(super) fn services(text: &str) -> Option<ServiceSet> {
+    if text.eq_ignore_ascii_case("none") {
+        return Some(ServiceSet::of(|_| false));
+    }
     if text.eq_ignore_ascii_case(ALL) {
         return Some(ServiceSet::of(|service| service != Service::Turn));
     }

@@ -85,6 +85,14 @@ pub enum ConfigError {
         /// The setting with the most similar name.
         meant: Option<&'static str>,
     },
+    /// A setting that keeps strangers out is given without a value.
+    #[error("{name} is set but empty, and without it {harm}: give it a value, or remove it")]
+    EmptyLock {
+        /// The name that the operator has typed.
+        name: String,
+        /// What would happen if it counted as unset.
+        harm: &'static str,
+    },
     /// The layers cannot be merged.
     #[error("the settings cannot be merged: {reason}")]
     Merge {
@@ -217,6 +225,16 @@ pub enum ConfigError {
         "RELAY_TURN_PORT_RANGE_START must not be above RELAY_TURN_PORT_RANGE_END: lower the first or raise the second"
     )]
     TurnPortRange,
+    /// The TURN server has a public address in a family in which it does not listen.
+    #[error(
+        "RELAY_TURN_PUBLIC_IP has {public}, but RELAY_TURN_LISTEN_IPS has no address of that family: add one there, \
+         such as {}, or remove the public address",
+        if public.is_ipv4() { "0.0.0.0" } else { "::" }
+    )]
+    TurnFamily {
+        /// The public address.
+        public: std::net::IpAddr,
+    },
     /// There is a TURN secret, but no address of the TURN server to give to clients.
     #[error("set RELAY_TURN_PUBLIC_HOST: clients that get TURN credentials also need the server's address")]
     NeedsTurnHost,
@@ -233,7 +251,7 @@ pub enum ConfigError {
     /// Public keys are given without an audience.
     #[error("set RELAY_AUTH_AUDIENCE as well, or the provider's tokens for other applications would be admitted")]
     JwksWithoutAudience,
-    /// The claims of tokens are given, but no key that signs them.
+    /// The claims of tokens or the services that need them are given, but no key that signs them.
     #[error(
         "nothing gives the keys of tokens, without which the relay would be open: set RELAY_AUTH_ISSUER to the URL of \
          an OpenID provider, or set RELAY_AUTH_SECRET or RELAY_AUTH_JWKS"

@@ -100,7 +100,7 @@ pub enum Kind {
     PathOrUrl,
     /// The secret with which tokens are signed.
     SigningSecret,
-    /// Names of services that can ask for a token, comma-separated.
+    /// Names of services that can ask for a token, comma-separated, or `all` or `none`.
     TokenServices,
     /// An email address, or a `mailto:` or `https:` URL.
     Contact,
@@ -261,7 +261,7 @@ impl fmt::Display for Kind {
             Self::SigningSecret => {
                 write!(f, "at least {} bytes that are not a key in PEM or JWK form", auth_values::MIN_SIGNING_SECRET_BYTES)
             }
-            Self::TokenServices => f.write_str("all, or any of vault, mailbox and p2p with commas between"),
+            Self::TokenServices => f.write_str("all, none, or any of vault, mailbox and p2p with commas between"),
             Self::Contact => f.write_str("an email address, with or without mailto:, or an https:// URL"),
             Self::VapidKey => f.write_str("an unencrypted private key of P-256: 32 bytes in base64 or hex, PEM, DER, a JWK, or the output of web-push"),
         }

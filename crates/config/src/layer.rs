@@ -21,7 +21,8 @@ pub(super) struct Layer {
     pub(super) values: BTreeMap<String, (Origin, String)>,
     /// Warnings about values that are ignored, or read in another way than the operator may expect.
     pub(super) notes: Vec<String>,
-    /// The settings that were given without a value, and so count as unset, each with the name that was typed.
+    /// The settings that were given without a value, each with the name that was typed. Aliases are left out, because
+    /// the files of other relays leave them empty on purpose.
     pub(super) empty: Vec<(&'static str, String)>,
 }
 
@@ -76,7 +77,8 @@ impl Layer {
         let is_shared = matches!(setting.kind, Kind::Secret);
         let text = if is_shared { trimmed(text) } else { unquoted(text) };
         if text.is_empty() {
-            return self.empty.push((setting.name, name.to_owned()));
+            let is_own = meaning != Meaning::Port && setting.aliases.iter().all(|alias| alias.name != name);
+            return self.empty.extend(is_own.then(|| (setting.name, name.to_owned())));
         }
         let origin = Origin { layer: self.kind, name: name.to_owned() };
         match entries(setting, meaning, text) {

@@ -1,6 +1,6 @@
 //! The key of a node for libp2p peers, and the addresses on which it listens and that it announces.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use multiaddr::{Multiaddr, Protocol};
 
@@ -50,15 +50,19 @@ pub(super) fn listen(values: &Values) -> Result<Vec<Multiaddr>, ConfigError> {
 
 /// TCP and QUIC addresses for all interfaces of the machine.
 fn everywhere(port: u16) -> Vec<Multiaddr> {
-    use multiaddr::Protocol::{Ip4, Ip6, QuicV1, Tcp, Udp};
-    use std::net::{Ipv4Addr, Ipv6Addr};
+    [addresses(Ipv4Addr::UNSPECIFIED.into(), port), addresses(Ipv6Addr::UNSPECIFIED.into(), port)].concat()
+}
 
-    let hosts = [Ip4(Ipv4Addr::UNSPECIFIED), Ip6(Ipv6Addr::UNSPECIFIED)];
-    let over = |host: &multiaddr::Protocol<'static>| {
-        let host = Multiaddr::from(host.clone());
-        [host.clone().with(Tcp(port)), host.with(Udp(port)).with(QuicV1)]
-    };
-    hosts.iter().flat_map(over).collect()
+/// The TCP and the QUIC address of a port.
+pub(super) fn addresses(ip: IpAddr, port: u16) -> [Multiaddr; 2] {
+    let host = Multiaddr::from(ip);
+    [host.clone().with(Protocol::Tcp(port)), host.with(Protocol::Udp(port)).with(Protocol::QuicV1)]
+}
+
+/// Whether only programs on this machine reach the ports for peers.
+pub(super) fn listens_on_loopback(values: &Values) -> bool {
+    let is_local = |address: &Multiaddr| socket_of(address).is_ok_and(|(at, _)| at.ip().is_loopback());
+    listen(values).is_ok_and(|addresses| addresses.iter().all(is_local))
 }
 
 /// Finds the addresses on which no machine could listen: those without a transport, and those whose port the node uses
@@ -66,7 +70,7 @@ fn everywhere(port: u16) -> Vec<Multiaddr> {
 pub(super) fn check_listen(values: &Values) -> Vec<ConfigError> {
     let is_faulty = [&table::P2P_LISTEN, &table::P2P_PORT].into_iter().any(|setting| values.is_faulty(setting));
     let addresses = listen(values).ok().filter(|_| values.is_on(&table::P2P_ENABLED) && !is_faulty).unwrap_or_default();
-    let other = if values.is_given(&table::P2P_LISTEN) { table::P2P_LISTEN.name } else { table::P2P_PORT.name };
+    let other = if values.is_chosen(&table::P2P_LISTEN) { table::P2P_LISTEN.name } else { table::P2P_PORT.name };
     let tcp = check::tcp_ports(values);
     let mut udp = Vec::from_iter(values.optional_address(&table::GOSSIP_ADDR).map(|at| (table::GOSSIP_ADDR.name, at)));
     let mut errors = Vec::new();

@@ -8,7 +8,7 @@ use super::error::ConfigError;
 use super::values::Values;
 use super::{check, parse, table};
 use waystation_domain::spelling::unquoted;
-use waystation_security::reload::{Fault, Reloaded};
+use waystation_security::reload::{Partial, Reloaded};
 
 /// The peers that may take a reservation: those of both lists, or all if there is neither.
 #[derive(Debug, Clone, Default)]
@@ -21,14 +21,16 @@ pub struct ReservationPeers {
 impl ReservationPeers {
     pub(super) fn read(values: &Values) -> Result<Self, ConfigError> {
         let setting = &table::P2P_RESERVATION_PEERS_FILE;
-        let load = |path| check::reloaded(setting.name, &[(setting, path)], from_file);
+        let load = |path| check::revocable(setting.name, setting, path, false, from_file);
         Ok(Self {
             listed: values.optional(&table::P2P_RESERVATION_PEERS, parse::peer_ids)?.map(HashSet::from_iter),
             file: values.optional(setting, parse::path)?.map(load).transpose()?,
         })
     }
 
-    pub(super) fn allows_all(&self) -> bool {
+    /// Returns whether there is no list, so that every peer may take a reservation.
+    #[must_use]
+    pub fn allows_all(&self) -> bool {
         self.listed.is_none() && self.file.is_none()
     }
 
@@ -43,18 +45,20 @@ impl ReservationPeers {
 
 /// Parses peer ids with white space or commas between them, and comments after `#`. The error shows no content, because
 /// a file that was named by mistake may hold a secret.
-fn from_file(contents: &[Vec<u8>]) -> Result<HashSet<PeerId>, Fault> {
-    let text = String::from_utf8_lossy(contents.first().map_or(&[][..], Vec::as_slice));
-    let mut peers = HashSet::new();
+fn from_file(bytes: &[u8]) -> Partial<HashSet<PeerId>> {
+    let text = String::from_utf8_lossy(bytes);
+    let (mut peers, mut first_fault) = (HashSet::new(), None);
     for (number, line) in (1..).zip(text.lines()) {
         let line = line.split('#').next().unwrap_or_default();
         let items = line.split(|c: char| matches!(c, ',' | ';') || c.is_whitespace()).map(unquoted);
-        for item in items.filter(|item| !item.is_empty()) {
-            let fault = || (0, format!("line {number} must hold peer ids such as 12D3KooW…, or a comment after #"));
-            peers.insert(peer_id(item).ok_or_else(fault)?);
+        // An invalid line counts for nothing, because it may be meant as a comment, such as `// 12D3KooW…`.
+        match items.filter(|item| !item.is_empty()).map(peer_id).collect::<Option<Vec<_>>>() {
+            Some(ids) => peers.extend(ids),
+            None => first_fault = first_fault.or(Some(number)),
         }
     }
-    Ok(peers)
+    let describe = |number: usize| format!("line {number} must hold peer ids such as 12D3KooW…, or a comment after #");
+    (peers, first_fault.map(describe))
 }
 
 /// Parses a peer id, or an address that ends in one, as peers print it.
@@ -76,8 +80,9 @@ mod tests {
     fn a_file_has_ids_and_addresses_as_people_write_them() {
         let [a, b, c, old] = [(); 4].map(|()| PeerId::random());
         let text = format!("# {old}\r\n{a} # laptop\r\n\r\n \"{b}\", /ip4/192.0.2.1/tcp/1/p2p/{c}\n");
-        assert_eq!(from_file(&[text.into()]), Ok([a, b, c].into()));
-        let (_, reason) = from_file(&[format!("{a}\ns3cret").into()]).unwrap_err();
+        assert_eq!(from_file(text.as_bytes()), ([a, b, c].into(), None));
+        let (valid, Some(reason)) = from_file(format!("{a}\ns3cret\n// {old}\n{b}").as_bytes()) else { panic!() };
+        assert_eq!(valid, [a, b].into());
         assert!(reason.starts_with("line 2 ") && !reason.contains("s3cret"), "{reason}");
     }
 
@@ -101,12 +106,12 @@ mod tests {
         #[test]
         fn a_comment_adds_no_peer_and_hides_none(comment in "[^\n]*") {
             let peer = PeerId::random();
-            prop_assert_eq!(from_file(&[format!("#{comment}\n{peer}#{comment}").into()]), Ok([peer].into()));
+            prop_assert_eq!(from_file(format!("#{comment}\n{peer}#{comment}").as_bytes()), ([peer].into(), None));
         }
 
         #[test]
         fn any_bytes_are_read_or_refused_with_their_line(bytes: Vec<u8>) {
-            prop_assert!(from_file(&[bytes]).err().is_none_or(|(_, reason)| reason.starts_with("line ")));
+            prop_assert!(from_file(&bytes).1.is_none_or(|reason| reason.starts_with("line ")));
         }
     }
 }

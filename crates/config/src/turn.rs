@@ -39,7 +39,7 @@ pub struct TurnConfig {
     pub tcp_port: u16,
     /// Time for which new allocations can be made with credentials.
     pub credentials_life: Duration,
-    /// Whether every libp2p peer that asks gets credentials.
+    /// Whether every libp2p peer that is served gets credentials.
     pub p2p_credentials: bool,
     /// The server of this node; `None`: another program is the server, or there is none.
     pub server: Option<table::TurnServerConfig>,
@@ -165,6 +165,16 @@ pub(super) fn public_ips(values: &Values) -> Result<PublicIps, ConfigError> {
     Ok(values.optional(&table::TURN_PUBLIC_IP, |text| PublicIps::parse(text, listen))?.unwrap_or_default())
 }
 
+/// Reads the public addresses of this node's own server, if they are given. It has to listen in the family of each.
+pub(super) fn own_public_ips(values: &Values) -> Result<Option<[Option<IpAddr>; 2]>, ConfigError> {
+    let outside = public_ips(values)?.outside;
+    let listen = values.optional(&table::TURN_LISTEN_IPS, parse::ips)?.unwrap_or(outside);
+    match outside.into_iter().zip(listen).find_map(|(public, listen)| public.filter(|_| listen.is_none())) {
+        Some(public) => Err(ConfigError::TurnFamily { public }),
+        None => Ok(Some(outside).filter(|ips| *ips != [None; 2])),
+    }
+}
+
 /// Reads a list of peers.
 pub(super) fn peers(values: &Values, list: &Setting) -> Result<Vec<AddressRange>, ConfigError> {
     Ok(values.optional(list, networks::peers)?.unwrap_or_default())
@@ -184,7 +194,7 @@ pub(super) fn secondary_secret(values: &Values) -> Result<Option<Secret>, Config
 /// Reads the fixed users.
 pub(super) fn users(values: &Values) -> Result<Option<Reloaded<TurnUsers>>, ConfigError> {
     let file = &table::TURN_USERS_FILE;
-    let read = |path| check::reloaded(file.name, &[(file, path)], TurnUsers::from_file);
+    let read = |path| check::revocable(file.name, file, path, false, TurnUsers::from_file);
     values.optional(file, parse::path)?.map(read).transpose()
 }
 
@@ -281,6 +291,21 @@ mod tests {
             assert_eq!((server.public, server.public_name), (Some(["192.0.2.1".parse().ok(), None]), None));
         }
         assert!(error(&[("RELAY_TURN_LISTEN_IPS", "192.0.2.1,192.0.2.2")]).contains("RELAY_TURN_LISTEN_IPS"));
+    }
+
+    #[test]
+    fn the_server_listens_in_the_family_of_each_public_address() {
+        let set = |listen, public| [("RELAY_TURN_LISTEN_IPS", listen), ("RELAY_TURN_PUBLIC_IP", public)];
+        for (listen, public, advice) in [
+            ("::", "192.0.2.1", "such as 0.0.0.0"),
+            ("fd00::1", "192.0.2.1,2001:db8::1", "such as 0.0.0.0"),
+            ("0.0.0.0", "192.0.2.1,2001:db8::1", "such as ::"),
+        ] {
+            let text = error(&set(listen, public));
+            assert!(text.contains("RELAY_TURN_LISTEN_IPS") && text.contains(advice), "{text}");
+        }
+        assert!(turn(&set("0.0.0.0,::", "192.0.2.1")).server.is_some());
+        assert!(turn(&[&set("::", "192.0.2.1")[..], &[("RELAY_TURN_EXTERNAL", "true")]].concat()).server.is_none());
     }
 
     #[test]

@@ -83,6 +83,13 @@ impl Values {
         self.given.insert(setting.key(), (origin, text.to_owned()));
     }
 
+    /// Replaces the default of a setting. Does not work for socket addresses, which are stored in two parts.
+    pub(super) fn set_default(&mut self, setting: &Setting, text: &str) {
+        if !self.is_chosen(setting) {
+            self.replace(setting, Origin { layer: LayerKind::Default, name: setting.name.to_owned() }, text);
+        }
+    }
+
     /// Returns the value of a setting that may be unset.
     pub(super) fn optional<T>(
         &self,

@@ -17,6 +17,8 @@ refusals! {
         Blocked = "blocked";
         Overloaded = "overloaded";
         ServiceDisabled = "service_disabled", "RELAY_SERVICES";
+        /// A client of another machine has used the port without TLS, although the node has a TLS port.
+        TlsRequired = "tls_required", "RELAY_LISTEN_ADDR";
     }
 }
 

@@ -5,24 +5,30 @@
 use crate::node::agreements;
 use waystation_cluster::membership::Membership;
 use waystation_config::Config;
+use waystation_domain::clock::Millis;
 use waystation_federation::Agreement;
 use waystation_observe::problems::{Kind, Problems};
+
+/// The name of the pair that says since when the store of a node has required tokens.
+const SINCE: &str = "since";
 
 /// The comparison, with the text that this node has last gossiped.
 pub struct AdmissionCheck {
     config: Config,
+    since: Option<Millis>,
     published: String,
 }
 
 impl AdmissionCheck {
-    pub fn new(config: &Config) -> Self {
-        Self { config: config.clone(), published: String::new() }
+    pub fn new(config: &Config, since: Option<Millis>) -> Self {
+        Self { config: config.clone(), since, published: String::new() }
     }
 
     /// Publishes this node's settings, whose secrets may have been reloaded, and lists the nodes that differ.
     pub(super) async fn check(&mut self, membership: &Membership, problems: &Problems) {
         let own = agreements::between_nodes(&self.config);
-        let text = Vec::from_iter(own.iter().map(|one| format!("{}={}", one.name, one.value))).join(" ");
+        let pairs = own.iter().map(|one| format!("{}={}", one.name, one.value));
+        let text = Vec::from_iter(pairs.chain(self.since.map(|since| format!("{SINCE}={}", since.0)))).join(" ");
         if text != self.published {
             membership.publish_admission(&text).await;
             self.published = text;
@@ -35,6 +41,13 @@ impl AdmissionCheck {
         // which needs the fix.
         problems.replace(Kind::AdmissionDiffers, differing.filter(|_| self.config.auth.is_some()));
     }
+}
+
+/// Returns since when the node with this gossip has required tokens, if it does. The last release gossips no time.
+pub fn required_since(gossip: &str) -> Option<Millis> {
+    let pairs = || gossip.split(' ').filter_map(|pair| pair.split_once('='));
+    let since = pairs().find(|(name, _)| *name == SINCE).map(|(_, time)| Millis(time.parse().unwrap_or_default()));
+    since.or_else(|| pairs().any(|(name, value)| name.ends_with("-admission") && value == "true").then_some(Millis(0)))
 }
 
 /// Returns the first setting on which the other node's gossip disagrees. Settings that it does not publish are not
@@ -53,6 +66,13 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_node_that_gossips_no_time_has_always_required_tokens_if_any_service_does() {
+        assert_eq!(required_since("vault-admission=false mailbox-admission=true"), Some(Millis(0)));
+        assert_eq!(required_since("mailbox-admission=true since=7"), Some(Millis(7)));
+        assert_eq!(required_since("mailbox-admission=false RELAY_AUTH_SECRET=0a0b0c"), None);
+    }
+
+    #[test]
     fn nodes_agree_during_a_rotation_and_on_audiences_in_any_order() {
         let [old, new] = ["o", "n"].map(|letter| letter.repeat(32));
         let of = |changes: &[(&str, &str)]| {
@@ -64,7 +84,7 @@ mod tests {
         assert_eq!(differs(&[("RELAY_AUTH_SECRET", &new), ("RELAY_AUTH_SECONDARY_SECRET", &old)]), None);
         assert_eq!(differs(&[("RELAY_AUTH_AUDIENCE", "b, a"), ("RELAY_SERVICES", "mailbox")]), None);
         assert_eq!(differs(&[("RELAY_AUTH_SERVICES", "vault")]), Some("mailbox-admission"));
-        assert_eq!(differs(&[("RELAY_AUTH_SERVICES", "all")]), Some("p2p-admission"));
+        assert_eq!(differs(&[("RELAY_AUTH_SERVICES", "vault,mailbox")]), Some("p2p-admission"));
         for name in ["RELAY_AUTH_SECRET", "RELAY_AUTH_AUDIENCE", "RELAY_AUTH_ISSUER", "RELAY_AUTH_AUDIENCE_CLAIM"] {
             assert_eq!(differs(&[(name, &new)]), Some(name));
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::public::Ips;
 use waystation_cluster::node_info::with_port;
-use waystation_config::{Config, LayerKind, Secret, TurnConfig};
+use waystation_config::{Config, Secret, TurnConfig};
 use waystation_p2p::TurnCredentialsSettings;
 use waystation_turn::{ServerInfo, TurnServer};
 
@@ -69,9 +69,6 @@ fn settings(
     uris: impl Fn() -> Vec<String> + Send + Sync + 'static,
 ) -> TurnCredentialsSettings {
     let Config { turn, p2p, .. } = config;
-    if turn.p2p_credentials && p2p.enabled {
-        log_open_access(config);
-    }
     TurnCredentialsSettings {
         secret,
         uris: Arc::new(uris),
@@ -79,20 +76,5 @@ fn settings(
         requests_per_minute: p2p.address_rate,
         requests_of_peer: p2p.peer_rate,
         tracked: config.limits.tracked_addresses,
-    }
-}
-
-/// Says that anybody gets credentials. It is a warning for operators who may take their secret or their users for the
-/// lock, and have not chosen.
-fn log_open_access(config: &Config) {
-    const OPEN: &str = "every libp2p peer that asks gets TURN credentials, without knowing the secret: set \
-                        RELAY_TURN_P2P_CREDENTIALS=false unless this relay serves Dusk or other libp2p clients";
-    let has_users = config.turn.server.as_ref().is_some_and(|server| server.users.is_some());
-    let is_default =
-        config.origins.get("RELAY_TURN_P2P_CREDENTIALS").is_none_or(|origin| origin.layer == LayerKind::Default);
-    if is_default && (config.turn.secret.is_some() || has_users) {
-        tracing::warn!("{OPEN}");
-    } else {
-        tracing::info!("{OPEN}");
     }
 }

@@ -85,8 +85,15 @@ fn log_start(config: &Config, server: &TurnServerConfig, started: &TurnServer) {
             "this machine has no public address, so TURN allocations are refused until it gets one: behind NAT, set \
              RELAY_TURN_PUBLIC_IP"
         );
+    } else if server.listen.is_some() && !config.is_chosen("RELAY_TURN_LISTEN_IPS") {
+        tracing::info!("TURN listens only on loopback, as the client port does: to open it, list it in RELAY_SERVICES");
     } else {
         tracing::info!("this machine has no public address, so only STUN is served: set RELAY_TURN_PUBLIC_IP for TURN");
+    }
+    // The settings are checked against each other, so only a machine without IPv6 gets here.
+    if let (Some([_, Some(ip)]), [_, None]) = (server.public, public::listen_ips(server)) {
+        let warning = "this machine has no IPv6, so nothing listens for this address in RELAY_TURN_PUBLIC_IP";
+        tracing::warn!(%ip, "{}", config.explain(warning));
     }
     let is_unreachable = |ip: &&IpAddr| !PeerFilter::new(server).allows(**ip);
     if let Some((name, ip)) = server.public_name.as_ref().zip(public.iter().find(is_unreachable)) {

@@ -28,7 +28,7 @@ pub async fn may_start(config: &Config, server: &TurnServerConfig, error: &Serve
         || server.tls.is_some()
         || server.users.is_some()
         || server.secondary_secret.is_some()
-        || server.listen.is_some()
+        || config.is_chosen("RELAY_TURN_LISTEN_IPS")
         || !server.allowed_peers.is_empty()
         || !server.denied_peers.is_empty();
     let is_for_any_server =

@@ -11,7 +11,7 @@ use crate::support::{Process, TestNode, problems};
 #[tokio::test]
 async fn the_status_says_whether_admission_is_on_and_an_open_node_is_a_problem() {
     let closed = TestNode::start(&[SECRET]).await;
-    let open = closed.join(&[]).await;
+    let open = closed.join(&[("RELAY_AUTH_SERVICES", "none")]).await;
     for (node, line) in [(&closed, "admission   on for vault and mailbox\n"), (&open, "admission   off\n")] {
         let problem = problems::listed(node, Kind::AdmissionDiffers).await;
         assert_eq!(problem.subject, open.node().cluster.me.node.to_string());

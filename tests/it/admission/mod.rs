@@ -4,9 +4,11 @@ mod algorithms; // signatures and keys of other libraries
 mod diagnosis; // the status, the log and `token check`
 mod keys; // secrets and JWK Sets that change
 mod limits; // rates and quotas of subjects
+mod lost_keys; // nodes without a key, in a store or a cluster that has required tokens
 mod peers; // libp2p
 mod posts; // retries and rates by HTTP
 mod providers; // discovery, several issuers, outages and proxies
+mod revocation; // sessions that end with their key
 mod routes; // every way in, and TURN credentials
 mod services; // tokens for some services only
 mod tokens; // claims, expiry, renewal and secrecy

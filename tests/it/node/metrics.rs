@@ -178,10 +178,10 @@ async fn the_second_port_is_opened_only_if_it_is_configured() {
 }
 
 #[tokio::test]
-async fn metrics_can_be_kept_off_the_port_for_clients() {
-    let open = TestNode::start(&[SECOND_PORT]).await;
+async fn a_second_port_takes_metrics_off_the_port_for_clients() {
+    let open = TestNode::start(&[SECOND_PORT, ("RELAY_PUBLIC_METRICS", "true")]).await;
     assert_eq!(get(open.public, "/metrics").await.status, 200);
-    let closed = TestNode::start(&[SECOND_PORT, ("RELAY_PUBLIC_METRICS", "false")]).await;
+    let closed = TestNode::start(&[SECOND_PORT, ("RELAY_PUBLIC_METRICS", "")]).await;
     assert_eq!(get(closed.public, "/metrics").await.status, 404);
     assert_eq!(get(second_port(&closed), "/metrics").await.status, 200);
 }
@@ -221,6 +221,10 @@ async fn a_token_for_metrics_follows_its_file() {
     let taken = Reloads { files: settings[0].0, outcome: "taken" };
     counter_is(|| node.node().metrics.reloads.get_or_create(&taken).get(), 1).await;
     assert_eq!((ask("before").await, ask("after").await), (StatusCode::UNAUTHORIZED, StatusCode::OK));
+    std::fs::remove_file(file.path()).unwrap();
+    let broken = Reloads { outcome: "broken", ..taken };
+    counter_is(|| node.node().metrics.reloads.get_or_create(&broken).get(), 1).await;
+    assert_eq!([ask("after").await, ask("\"\"").await], [StatusCode::UNAUTHORIZED; 2]);
 }
 
 /// An orchestrator kills a node whose probes are refused.

@@ -100,7 +100,7 @@ async fn only_the_admitted_peer_reserves(node: &TestNode) {
 async fn the_erasure_and_the_release_reach_a_stale_node(folder: &Path, node: &TestNode) {
     let work = restore(&folder.join(STALE_BACKUP)).await;
     let data = work.path().join("data");
-    let settings = [&on_disk(&data)[..], &[FOR_EVER]].concat();
+    let settings = [&on_disk(&data)[..], &[FOR_EVER, ("RELAY_AUTH_SERVICES", "none")]].concat();
     let alone = TestNode::named("stale-node", "released", "", &settings).await;
     assert_eq!(alone.count_blobs(), 3, "the erased user has a chunk, a manifest and a pointer");
     only_the_owner_registers(&alone, NAME, &key(OLD_KEY)).await;

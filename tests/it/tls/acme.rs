@@ -76,7 +76,7 @@ async fn three_nodes_behind_a_balancer_get_one_certificate_by_each_kind_of_chall
         let mut nodes = three_nodes(&pebble, &pebble.settings(NAME, &settings), tls, plain).await;
         let certificate = shared_certificate(&pebble.client(NAME), &nodes, None).await;
 
-        let late = nodes[0].join(&pebble.settings(NAME, &[SECRET])).await;
+        let late = nodes[0].join(&pebble.settings(NAME, &[SECRET, closed])).await;
         nodes.push(late);
         assert_eq!(shared_certificate(&pebble.client(NAME), &nodes, None).await, certificate);
         assert_eq!((pebble.accounts(), pebble.orders(), pebble.issued()), (1, 1, 1), "{challenge}");

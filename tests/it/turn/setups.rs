@@ -128,13 +128,36 @@ async fn a_user_who_is_added_to_the_file_needs_no_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_start_says_that_any_peer_gets_credentials_and_a_setting_ends_that() {
-    let ports = TurnPorts::new();
-    let mut open = Process::start_with_log(&ports.with(&with(&[TURN_SECRET, ("RELAY_LOG_LEVEL", "warn")]))).await;
-    while !open.log_line().await.unwrap().contains("RELAY_TURN_P2P_CREDENTIALS=false") {}
+async fn allocations_end_with_their_user_or_secret_and_no_others() {
+    const SECRETS: [&str; 2] = ["the secret that has leaked", "the secret that replaces it"];
+    let (ports, folder) = (TurnPorts::new(), tempfile::tempdir().unwrap());
+    let names = ["RELAY_TURN_SECRET_FILE", "RELAY_TURN_SECONDARY_SECRET_FILE", "RELAY_TURN_USERS_FILE"];
+    let paths = names.map(|name| folder.path().join(name).display().to_string());
+    let write = |index: usize, text: &str| std::fs::write(&paths[index], text).unwrap();
+    [SECRETS[0], SECRETS[1], "alice:a\nbob:b"].into_iter().enumerate().for_each(|(index, text)| write(index, text));
+    let files = Vec::from_iter(names.into_iter().zip(paths.iter().map(String::as_str)));
+    let node = TestNode::start(&ports.with(&files)).await;
+    let name = "99999999999:carol";
+    let [old, new] = SECRETS.map(|secret| turn_password(secret.as_bytes(), name));
+    let mut clients = Vec::new();
+    for (name, password) in [(name, &*old), ("alice", "a"), (name, &new), ("bob", "b")] {
+        let mut client = TurnClient::with(ports.clients, name, password).await;
+        client.allocate().await.unwrap();
+        clients.push(client);
+    }
+    write(0, SECRETS[1]);
+    std::fs::remove_file(&paths[1]).unwrap();
+    write(2, "a line with a typo\nbob:b");
+    until("two allocations end", || node.node().metrics.turn.allocations.get() == 2).await;
+    for (client, has_ended) in clients.iter_mut().zip([true, true, false, false]) {
+        assert_eq!(client.end().await.is_err(), has_ended);
+    }
+}
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_secret_keeps_credentials_from_peers_that_need_no_token() {
     let ports = TurnPorts::new();
-    let node = TestNode::start(&ports.with(&with(&[TURN_SECRET, ("RELAY_TURN_P2P_CREDENTIALS", "false")]))).await;
+    let node = TestNode::start(&ports.with(&with(&[TURN_SECRET, ("RELAY_TURN_P2P_CREDENTIALS", "")]))).await;
     assert!(!connected(&node).await.supports(relay_id(&node), TURN_CREDENTIALS).await);
     TurnClient::new(ports.clients).await.allocate().await.unwrap();
 }

@@ -61,9 +61,10 @@ settings! {
     AUTH_SERVICES = Setting::new(
         "RELAY_AUTH_SERVICES",
         Kind::TokenServices,
-        "Services whose clients need a token, if admission is on",
+        "Services whose clients need a token, if there is a key. Without a key, a node serves a store or a cluster \
+         that has required tokens only if this is none",
     )
-    .or("vault,mailbox");
+    .or("all");
     SUBJECT_MAX_CONNECTIONS = Setting::new(
         "RELAY_SUBJECT_MAX_CONNECTIONS",
         count(1, 10_000_000),

@@ -16,7 +16,8 @@ settings! {
     LISTEN_ADDR = Setting::new(
         "RELAY_LISTEN_ADDR",
         Kind::Address,
-        "Address of the client port (HTTP and WebSocket, without TLS). Port 0 picks a free port",
+        "Address of the client port (HTTP and WebSocket, without TLS). Port 0 picks a free port. With TLS, it serves \
+         clients of other machines only if you set this",
     )
     .or("0.0.0.0:8080")
     .aliases(&[Alias::host("HOST"), Alias::host("DCP_RELAY_HOST"), Alias::port("PORT"), Alias::port("DCP_RELAY_PORT")])

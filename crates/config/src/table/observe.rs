@@ -62,7 +62,8 @@ settings! {
     PUBLIC_METRICS => public: bool = Setting::new(
         "RELAY_PUBLIC_METRICS",
         Kind::Boolean,
-        "Whether the client port serves /metrics",
+        "Whether the client port serves /metrics. With a key for tokens or a metrics port, the default is false, \
+         unless there is a metrics token",
     )
     .or("true");
 }

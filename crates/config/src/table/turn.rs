@@ -11,7 +11,8 @@ use crate::kind::{Kind, Unit};
 use crate::parse;
 use crate::setting::{Alias, Setting};
 use crate::turn::{
-    address_rate, allocations, fixed_user_quota, peers, ports, public_ips, quota, secondary_secret, tls, users,
+    address_rate, allocations, fixed_user_quota, own_public_ips, peers, ports, public_ips, quota, secondary_secret,
+    tls, users,
 };
 use crate::{Secret, TurnUsers};
 use waystation_security::address_range::AddressRange;
@@ -28,7 +29,7 @@ settings! {
         /// The addresses at which it listens, IPv4 and IPv6; `None`: all.
         listen: Option<[Option<IpAddr>; 2]> = values.optional(&TURN_LISTEN_IPS, parse::ips)?,
         /// The addresses at which peers reach it, IPv4 and IPv6; `None`: the node finds them.
-        public: Option<[Option<IpAddr>; 2]> = Some(public_ips(values)?.outside).filter(|ips| *ips != [None; 2]),
+        public: Option<[Option<IpAddr>; 2]> = own_public_ips(values)?,
         /// A host name that has these addresses, if they are not given themselves.
         public_name: Option<String> = public_ips(values)?.name,
         /// The addresses of this machine to which NAT forwards the public ones, as far as they are given.
@@ -97,7 +98,8 @@ settings! {
     TURN_P2P_CREDENTIALS = Setting::new(
         "RELAY_TURN_P2P_CREDENTIALS",
         Kind::Boolean,
-        "Whether every libp2p peer that asks gets TURN credentials, as Dusk's clients need",
+        "Whether libp2p peers get TURN credentials, as Dusk's clients need. With RELAY_TURN_SECRET or static users, \
+         the default is false, unless peers need a token",
     )
     .or("true");
     TURN_PUBLIC_HOST = Setting::new(
@@ -141,7 +143,8 @@ settings! {
     TURN_LISTEN_IPS = Setting::new(
         "RELAY_TURN_LISTEN_IPS",
         Kind::Ips,
-        "IP addresses on which the TURN server listens and relays. Defaults to all",
+        "IP addresses on which the TURN server listens and relays. Defaults to all, or follows a client port on \
+         loopback",
     );
     TURN_TLS_PORT = Setting::new("RELAY_TURN_TLS_PORT", count(1, 65_535), "TLS port of the TURN server").or("5349");
     TURN_TLS_CERT = Setting::new(

@@ -65,7 +65,7 @@ fn a_warning_has_the_typed_name_unless_that_is_the_name_of_the_setting() {
 #[test]
 fn the_settings_of_tokens_are_named_by_their_keys_in_the_file() {
     let (_directory, empty) = sources("auth_secret = ''", &[], &[]);
-    assert!(Config::load(&empty).unwrap().notes[0].starts_with("auth_secret is set but empty"));
+    assert!(Config::load(&empty).unwrap_err().to_string().starts_with("auth_secret is set but empty"));
     let (_directory, missing) = sources("auth_secret_file = '/nonexistent'", &[], &[]);
     for error in [Config::for_tokens(&missing).err(), Config::for_admission(&missing).err()] {
         assert!(error.unwrap().to_string().contains("set by auth_secret_file in the configuration file"));

@@ -7,10 +7,13 @@ use http::StatusCode;
 
 use waystation_acme::Challenges;
 
+/// The path of a challenge, up to its token.
+pub(super) const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
+
 /// Returns the route. It neither waits for the node to join its cluster nor charges an address: behind a load balancer,
 /// clients could use up the requests of the authority.
 pub fn challenge_route(challenges: Challenges) -> Router {
-    Router::new().route("/.well-known/acme-challenge/{token}", get(answer)).with_state(challenges)
+    Router::new().route(&format!("{CHALLENGE_PATH}{{token}}"), get(answer)).with_state(challenges)
 }
 
 async fn answer(State(challenges): State<Challenges>, Path(token): Path<String>) -> Result<String, StatusCode> {

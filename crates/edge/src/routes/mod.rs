@@ -9,6 +9,7 @@ mod mailbox_post;
 mod metrics;
 mod peer_mailbox;
 mod peers;
+mod plain_port;
 mod root;
 mod turn_credentials;
 mod vault;
@@ -39,6 +40,7 @@ pub use deferred::DeferredRoutes;
 pub use disabled::ServiceGate;
 pub use metrics::MetricsAccess;
 pub use peer_mailbox::peer_mailboxes;
+pub use plain_port::local_clients_only;
 
 /// Services and settings that the routes use.
 #[derive(Clone)]

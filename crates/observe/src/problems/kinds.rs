@@ -127,8 +127,8 @@ kinds! {
          check RELAY_CLUSTER_SEEDS, and that all nodes have the same RELAY_CLUSTER_ID and cluster secret.";
     /// Gossip of another node is refused. The subject is the reason.
     NodeRefused = "node_refused", REPEATED,
-        "Give all nodes the same RELAY_CLUSTER_ID and cluster secret, and check that RELAY_CLUSTER_SEEDS does not \
-         point to another cluster on any of them.";
+        "If the sender belongs to this cluster, give it the same RELAY_CLUSTER_ID and cluster secret. If it belongs \
+         to another, keep the secrets apart, and check that its RELAY_CLUSTER_SEEDS do not lead here.";
     /// The metadata of a live node cannot be used. The subject is its id.
     NodeIncompatible = "node_incompatible", AT_ONCE,
         "Finish the upgrade or roll it back, so that all nodes run compatible releases. See docs/upgrades.md.";
@@ -154,12 +154,8 @@ kinds! {
     /// Nodes of another cluster are refused. The subject is the reason.
     FederationRefused = "federation_refused", REPEATED,
         "If you want to federate with that cluster, check that both sides have the same RELAY_FEDERATION_SECRET, or \
-         that its certificates are valid and match RELAY_FEDERATION_PINS. With certificates, it must also answer at a \
-         URL in RELAY_FEDERATION_PEERS, or be in RELAY_FEDERATION_CALLERS.";
-    /// A cluster calls that this node does not call. The subject is its id and region.
-    FederationOneSided = "federation_one_sided", LASTING.with_warning(),
-        "Add the other cluster's URL to RELAY_FEDERATION_PEERS on all nodes of this cluster. To connect one node right \
-         away, until its next restart, run `waystation admin --addr ADDRESS peers add URL` with its admin address.";
+         that its certificates are valid and match RELAY_FEDERATION_PINS. It must also answer at a URL in \
+         RELAY_FEDERATION_PEERS, or be in RELAY_FEDERATION_CALLERS.";
     /// A federated cluster has a link to one that this node does not list. The subject is the identity of that one.
     FederationLinkMissing = "federation_link_missing", LASTING.with_warning(),
         "Clusters do not forward for each other, so list all regions in RELAY_FEDERATION_PEERS on all nodes. The same \
@@ -179,11 +175,12 @@ kinds! {
          automatically. To retry now, run `waystation admin certificates --renew NAME`.";
     /// Changed files of a certificate or secret cannot be used. The subject is the path of one.
     FilesInvalid = "files_invalid", AT_ONCE,
-        "Fix the files before the next restart. The running node keeps using their previous contents.";
+        "Fix the files. Until then, the node keeps its previous certificates and database URL, but of a secret or a \
+         list it uses only what is valid in the file now. It will not restart with these files.";
     /// Another node admits other clients than this one. The subject is its id.
     AdmissionDiffers = "admission_differs", LASTING.with_warning(),
-        "Give all nodes the same RELAY_AUTH_ settings, and check that no script has left one empty. If you are rolling \
-         out a change, the problem clears when the last node has it.";
+        "Give all nodes the same RELAY_AUTH_ settings. If you are rolling out a change, the problem clears when the \
+         last node has it.";
     /// A JWK Set cannot be fetched. The subject is its issuer, or empty for `RELAY_AUTH_JWKS`.
     AuthKeysUnavailable = "auth_keys_unavailable", AT_ONCE.with_warning(),
         "Check the URL in RELAY_AUTH_ISSUER or RELAY_AUTH_JWKS, and that the node can reach it. A provider without \

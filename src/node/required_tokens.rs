@@ -1,0 +1,141 @@
+//! Keeps a node that has lost its key for tokens from serving strangers what its store or its cluster has served only
+//! to the holders of a token. Nobody would notice otherwise, because an open relay ignores the tokens of its users.
+//!
+//! A store remembers since when it has required tokens, and its nodes gossip that time. It tells a node that has joined
+//! without its key from one that was serving before the operator began to turn admission on, node by node. Only the
+//! first kind stops.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::StartError;
+use super::load::REPORT_INTERVAL;
+use super::problems::admission;
+use super::stores::Stores;
+use waystation_cluster::membership::Membership;
+use waystation_config::{Config, Service};
+use waystation_domain::clock::Millis;
+use waystation_platform::backoff::Backoff;
+use waystation_platform::time;
+use waystation_runtime::supervisor::Supervisor;
+use waystation_store::{Record, RecordKind, Records, StoreError, Write};
+
+/// Retry delays, from first to longest, while the store refuses the record.
+const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+
+/// What a node's settings say about tokens.
+pub enum RequiredTokens {
+    /// The node requires them, as its store has since this time.
+    Since(Millis),
+    /// The operator has said that none are needed, or the node serves only TURN, which never asks for one.
+    Waived,
+    /// The node has no key, and nobody has said that this is meant. It has served since this time.
+    Unsaid(OnceLock<Millis>),
+}
+
+impl RequiredTokens {
+    /// Compares the settings with the store, and has the store remember them.
+    ///
+    /// # Errors
+    /// If the node has no key, and its store has required tokens or cannot say whether it has.
+    pub async fn check_store(config: &Config, stores: &Stores, supervisor: &Supervisor) -> Result<Self, StartError> {
+        // The records of the data directory move into a database only later.
+        let both = vec![stores.records.clone(), stores.own_records.clone()];
+        if config.waives_tokens {
+            remember(both, None, supervisor).await;
+            return Ok(Self::Waived);
+        }
+        if config.auth.is_some() {
+            let since = first_time(&both).await.ok().flatten().unwrap_or_else(time::now);
+            remember(vec![stores.records.clone()], Some(since), supervisor).await;
+            return Ok(Self::Since(since));
+        }
+        if ![Service::Vault, Service::Mailbox, Service::P2p].into_iter().any(|service| config.services.has(service)) {
+            return Ok(Self::Waived);
+        }
+        let store = if stores.database.is_some() { "its database or data directory" } else { "its data directory" };
+        match first_time(&both).await {
+            Ok(None) => Ok(Self::Unsaid(OnceLock::new())),
+            Ok(Some(_)) => Err(StartError::NoKey { reason: format!("{store} has required them") }),
+            Err(error) => Err(StartError::TokensUnknown(error)),
+        }
+    }
+
+    /// The time to gossip, if the node requires tokens.
+    pub fn since(&self) -> Option<Millis> {
+        match self {
+            Self::Since(time) => Some(*time),
+            Self::Waived | Self::Unsaid(_) => None,
+        }
+    }
+
+    /// Notes that the node has joined its cluster, or serves alone.
+    pub fn joined(&self) {
+        if let Self::Unsaid(joined) = self {
+            joined.get_or_init(time::now);
+        }
+    }
+
+    /// Waits until this node, without a key, meets one that required tokens before this one began to serve. That may be
+    /// long after the start, if the others were down or out of reach.
+    pub async fn missed(&self, membership: &Membership) -> StartError {
+        let Self::Unsaid(joined) = self else { return std::future::pending().await };
+        let mut view = membership.watch();
+        loop {
+            let is_earlier = |since: Millis| joined.get().is_none_or(|joined| since <= *joined);
+            let mut others = membership.admission_of_others().into_iter();
+            if let Some((node, _)) =
+                others.find(|(_, gossip)| admission::required_since(gossip).is_some_and(is_earlier))
+            {
+                return StartError::NoKey { reason: format!("the node {node} of its cluster requires them") };
+            }
+            // A node may publish its settings a moment after it has entered the view.
+            tokio::select! {
+                Ok(()) = view.changed() => {}
+                () = time::next_tick(REPORT_INTERVAL) => {}
+            }
+        }
+    }
+}
+
+/// The key of the record. Every release keeps the records with this prefix, and none hands them to another store.
+fn key() -> Bytes {
+    format!("{}tokens", RecordKind::Lease.prefix()).into()
+}
+
+/// Returns the time in the first of `stores` that has one. A record that cannot be decoded stands for the earliest.
+async fn first_time(stores: &[Arc<dyn Records>]) -> Result<Option<Millis>, StoreError> {
+    for store in stores {
+        if let Some(record) = store.get(&key(), time::now()).await? {
+            return Ok(Some(Millis(record.value[..].try_into().map_or(0, u64::from_be_bytes))));
+        }
+    }
+    Ok(None)
+}
+
+/// Writes the time, or deletes it. A full disk does not keep the node from serving, so it then tries on in the
+/// background.
+async fn remember(stores: Vec<Arc<dyn Records>>, since: Option<Millis>, supervisor: &Supervisor) {
+    let Err(error) = write(&stores, since).await else { return };
+    tracing::warn!(%error, "cannot record in the store whether tokens are required: trying again");
+    supervisor.spawn_quiet_until_stopped(async move {
+        let mut backoff = Backoff::new(RETRY.0, RETRY.1);
+        while write(&stores, since).await.is_err() {
+            backoff.wait().await;
+        }
+    });
+}
+
+async fn write(stores: &[Arc<dyn Records>], since: Option<Millis>) -> Result<(), StoreError> {
+    for store in stores {
+        let write = match (store.get(&key(), time::now()).await?, since) {
+            (None, Some(since)) => Write::Put { key: key(), record: Record::lasting(since.0.to_be_bytes().to_vec()) },
+            (Some(_), None) => Write::Delete { key: key() },
+            _ => continue,
+        };
+        store.apply(vec![write], time::now()).await.map(drop)?;
+    }
+    Ok(())
+}
