@@ -151,7 +151,17 @@ pub async fn allocate_over_tcp(server: SocketAddr) -> TcpStream {
 
 /// Makes an allocation on a connection, and returns the client's address as the server sees it.
 pub async fn allocate_on(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> SocketAddr {
-    let mut credentials = Credentials::new();
+    let Credentials { username, password, .. } = Credentials::new();
+    try_allocate_on(stream, &username, &password).await.unwrap()
+}
+
+/// The same with these credentials, or else the code of the error.
+pub async fn try_allocate_on(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    username: &str,
+    password: &str,
+) -> Result<SocketAddr, u16> {
+    let mut credentials = Credentials { username: username.into(), password: password.into(), challenge: None };
     let transport = RequestedTransport::new(RequestedTransport::UDP);
     loop {
         let request = credentials.request(ALLOCATE, |message| message.add_attribute(&transport).unwrap());
@@ -160,8 +170,7 @@ pub async fn allocate_on(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> 
         let answer = stun_message(stream).await;
         let answer = Message::from_bytes(&answer).unwrap();
         if let Some(result) = credentials.read(&answer) {
-            result.unwrap();
-            return answer.attribute::<XorMappedAddress>().unwrap().addr(answer.transaction_id());
+            return result.map(|()| answer.attribute::<XorMappedAddress>().unwrap().addr(answer.transaction_id()));
         }
     }
 }
@@ -200,7 +209,8 @@ impl TurnClient {
     }
 
     async fn signing_with(server: SocketAddr, credentials: Credentials) -> Self {
-        let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let source = if server.ip().is_loopback() { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
+        let socket = UdpSocket::bind((source, 0)).await.unwrap();
         socket.connect(server).await.unwrap();
         Self { socket, credentials, alternate: None }
     }
