@@ -593,8 +593,8 @@ groups:
         annotations:
           summary: New certificates or tokens cannot be used
           description: >-
-            {{ or $labels.pod $labels.instance }} could not load the changed files of `{{ $labels.files }}`, and keeps
-            using their previous contents.
+            {{ or $labels.pod $labels.instance }} could not load the changed files of `{{ $labels.files }}`. It keeps
+            its previous certificates, but of a secret or a list it uses only what is valid in the file now.
           action: >-
             The node's log says what is wrong with the files. Always replace a certificate and its key together.
 

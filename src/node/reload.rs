@@ -78,9 +78,10 @@ pub fn files(config: &Config) -> Vec<File> {
         watch(Arc::new(token.clone()), None);
     }
     config.admin_roles.iter().for_each(|roles| watch(Arc::new(roles.clone()), None));
-    let secrets = [&config.metrics.token, &config.turn.secret, &config.gif.key];
+    let secrets = [&config.metrics.token, &config.turn.secret, &config.gif.key, &config.push_access_token];
     let of_tokens = config.auth.iter().flat_map(|auth| [&auth.secret, &auth.secondary_secret]);
-    for file in secrets.into_iter().chain(of_tokens).flatten().filter_map(Secret::file) {
+    let of_regions = [&config.federation.secondary_secret];
+    for file in secrets.into_iter().chain(of_tokens).chain(of_regions).flatten().filter_map(Secret::file) {
         watch(Arc::new(file.clone()), None);
     }
     if let Some(JwksSource::File(keys)) = config.auth.as_ref().and_then(|auth| auth.jwks.as_ref()) {
@@ -111,7 +112,7 @@ pub fn files(config: &Config) -> Vec<File> {
     files
 }
 
-/// Checks the files until the node stops. An invalid file is logged and counted, and changes nothing.
+/// Checks the files until the node stops. An invalid file is logged, counted and reported as a problem.
 pub async fn watch(mut files: Vec<File>, metrics: Arc<Metrics>, supervisor: Supervisor) -> Result<(), Infallible> {
     files.iter().for_each(|file| file.report_expiry(&metrics));
     files.iter().for_each(File::check_chain);
@@ -124,15 +125,20 @@ pub async fn watch(mut files: Vec<File>, metrics: Arc<Metrics>, supervisor: Supe
             if let Some(path) = file.invalid.take_if(|_| !file.reload.is_invalid()) {
                 metrics.problems.clear(Kind::FilesInvalid, &path);
             }
-            let outcome = match check.unwrap_or(Check::Unchanged) {
+            let check = check.unwrap_or(Check::Unchanged);
+            let effect = match check {
+                Check::Reduced(_) => "only what is valid in them now is in force",
+                _ => "the old contents stay in force",
+            };
+            let outcome = match check {
                 Check::Unchanged => continue,
                 Check::Changed => {
                     tracing::info!(name, "reloaded changed files");
                     file.check_chain();
                     "taken"
                 }
-                Check::Invalid(fault) => {
-                    tracing::error!(name, %fault, "cannot reload changed files: the old contents stay in force");
+                Check::Invalid(fault) | Check::Reduced(fault) => {
+                    tracing::error!(name, %fault, "cannot reload changed files: {effect}");
                     supervisor.record_error(TASK, &fault);
                     let path = file.invalid.get_or_insert_with(|| fault.path.display().to_string());
                     metrics.problems.raise(Kind::FilesInvalid, path, format!("cannot use changed files: {fault}"));

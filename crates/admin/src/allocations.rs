@@ -27,6 +27,7 @@ pub(super) fn describe(selector: Selector) -> String {
     match selector {
         Selector::User(user) => format!("user {}", user_hash(&user)),
         Selector::Blocked => "blocked".to_owned(),
+        Selector::Withdrawn => "withdrawn".to_owned(),
         Selector::Relayed(address) => address.to_string(),
     }
 }

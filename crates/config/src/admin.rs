@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use rustls::ServerConfig;
 
-use super::check::reloaded;
+use super::check::{reloaded, revocable};
 use super::error::ConfigError;
 use super::parse;
 use super::secondary;
@@ -15,7 +15,7 @@ use super::setting::Setting;
 use super::table;
 use super::values::Values;
 use waystation_security::pem;
-use waystation_security::reload::{Fault, Reloaded};
+use waystation_security::reload::{Partial, Reloaded};
 
 /// The default folder for backups, within the data folder.
 const BACKUPS: &str = "backups";
@@ -25,7 +25,7 @@ const BACKUPS: &str = "backups";
 pub struct AdminConfig {
     /// The address on which it listens; port 0 picks a free port.
     pub listen: SocketAddr,
-    /// The bearer token that callers must send; `None`: no token is needed.
+    /// The bearer token that callers must send; `None`: no token is needed. It is empty after it has been withdrawn.
     pub token: Option<Reloaded<Secret>>,
     /// A second token that is accepted too, while operators replace theirs.
     pub secondary_token: Option<Reloaded<Option<Secret>>>,
@@ -71,7 +71,7 @@ pub(super) fn backups(values: &Values) -> Result<PathBuf, ConfigError> {
 fn token(values: &Values) -> Result<Option<Reloaded<Secret>>, ConfigError> {
     let setting = &table::ADMIN_TOKEN_FILE;
     let Some(path) = values.optional(setting, parse::path)? else { return Ok(None) };
-    reloaded("the token of operators", &[(setting, path)], read_token).map(Some)
+    revocable("the token of operators", setting, path, false, read_token).map(Some)
 }
 
 fn secondary_token(values: &Values) -> Result<Option<Reloaded<Option<Secret>>>, ConfigError> {
@@ -79,25 +79,24 @@ fn secondary_token(values: &Values) -> Result<Option<Reloaded<Option<Secret>>>, 
     let first = &table::ADMIN_TOKEN_FILE;
     let Some(path) = values.optional(setting, parse::path)? else { return Ok(None) };
     secondary::needs(values, &[first], setting)?;
-    reloaded("the secondary token of operators", &[(setting, path)], read_secondary_token).map(Some)
+    revocable("the secondary token of operators", setting, path, true, read_secondary_token).map(Some)
 }
 
 /// Reads the secondary token. An empty file means that there is none, so operators can withdraw the old token without a
 /// restart.
-fn read_secondary_token(contents: &[Vec<u8>]) -> Result<Option<Secret>, Fault> {
-    match contents.iter().all(|bytes| bytes.trim_ascii().is_empty()) {
-        true => Ok(None),
-        false => read_token(contents).map(Some),
+fn read_secondary_token(bytes: &[u8]) -> Partial<Option<Secret>> {
+    match read_token(bytes) {
+        (token, None) => (Some(token), None),
+        (_, fault) => (None, fault.filter(|_| !bytes.trim_ascii().is_empty())),
     }
 }
 
-fn read_token(contents: &[Vec<u8>]) -> Result<Secret, Fault> {
-    let text = contents.first().and_then(|bytes| std::str::from_utf8(bytes.trim_ascii()).ok());
-    let long = text.filter(|text| text.len() >= parse::MIN_SECRET_BYTES);
-    long.and_then(parse::token).ok_or_else(|| {
-        let least = parse::MIN_SECRET_BYTES;
-        (0, format!("must hold at least {least} visible ASCII characters without spaces"))
-    })
+fn read_token(bytes: &[u8]) -> Partial<Secret> {
+    let least = parse::MIN_SECRET_BYTES;
+    match str::from_utf8(bytes.trim_ascii()).ok().filter(|text| text.len() >= least).and_then(parse::token) {
+        Some(token) => (token, None),
+        None => (Secret::new(b""), Some(format!("must hold at least {least} visible ASCII characters without spaces"))),
+    }
 }
 
 /// Reads the TLS configuration, and whether callers must have a certificate (mutual TLS).

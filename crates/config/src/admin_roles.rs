@@ -5,7 +5,7 @@ use super::values::Values;
 use super::{check, parse, table};
 use waystation_domain::digest;
 use waystation_domain::spelling::{trimmed, unquoted};
-use waystation_security::reload::Reloaded;
+use waystation_security::reload::{Partial, Reloaded};
 
 /// Longest name, in bytes.
 const MAX_NAME_BYTES: usize = 256;
@@ -25,22 +25,32 @@ pub struct AdminGrant {
 pub(super) fn read(values: &Values) -> Result<Option<Reloaded<Vec<AdminGrant>>>, ConfigError> {
     let setting = &table::ADMIN_ROLES_FILE;
     let Some(path) = values.optional(setting, parse::path)? else { return Ok(None) };
-    let make = |contents: &[Vec<u8>]| grants(&contents.concat()).map_err(|reason| (0, reason));
-    check::reloaded("the roles of the admin port", &[(setting, path)], make).map(Some)
+    check::revocable("the roles of the admin port", setting, path, false, grants).map(Some)
 }
 
-/// Reads the file. An error has the number of the line and none of its text, which may be a token.
-fn grants(file: &[u8]) -> Result<Vec<AdminGrant>, String> {
-    let mut grants = Vec::<AdminGrant>::new();
+/// Reads the valid lines. A fault has the number of the line and none of its text, which may be a token.
+fn grants(file: &[u8]) -> Partial<Vec<AdminGrant>> {
+    let (mut grants, mut first_fault) = (Vec::<AdminGrant>::new(), None);
     for (number, line) in (1..).zip(String::from_utf8_lossy(file).replace("\r\n", "\n").split(['\n', '\r'])) {
-        let Some(grant) = grant(line).map_err(|fault| format!("line {number} {fault}"))? else { continue };
-        if grants.iter().any(|other| other.token == grant.token && (grant.token.is_some() || other.name == grant.name))
-        {
-            return Err(format!("line {number} repeats the token or certificate of an earlier line"));
-        }
-        grants.push(grant);
+        let fault = match grant(line) {
+            Ok(None) => continue,
+            Ok(Some(grant)) => {
+                let is_same = |other: &&mut AdminGrant| {
+                    other.token == grant.token && (grant.token.is_some() || other.name == grant.name)
+                };
+                let Some(earlier) = grants.iter_mut().find(is_same) else {
+                    grants.push(grant);
+                    continue;
+                };
+                // Either line may be the one that is meant.
+                earlier.is_operator &= grant.is_operator;
+                "repeats the token or certificate of an earlier line"
+            }
+            Err(fault) => fault,
+        };
+        first_fault.get_or_insert_with(|| format!("line {number} {fault}"));
     }
-    Ok(grants)
+    (grants, first_fault)
 }
 
 fn grant(line: &str) -> Result<Option<AdminGrant>, &'static str> {
@@ -84,7 +94,7 @@ mod tests {
             "reader token board 0123456789#abcde=\noperator certificate \"Jo O'Neil #2\"",
             "\u{feff}#\r\n Reader\tTOKEN 'board' \"0123456789#abcde=\" # B\roperator certificate “Jo O'Neil #2” \r\n",
         ] {
-            assert_eq!(grants(file.as_bytes()).unwrap(), expected);
+            assert_eq!(grants(file.as_bytes()), (expected.to_vec(), None));
         }
     }
 
@@ -94,7 +104,9 @@ mod tests {
         let lines = ["$", "reader token $", "reader token $ b", "$ token b $2", "operator token b $", &long];
         for line in lines.into_iter().chain(["reader certificate b $", "operator certificate a"]) {
             let file = format!("reader token a $\r\nreader certificate a\n{line}").replace('$', "hunter2-hunter2-x");
-            let error = grants(file.as_bytes()).unwrap_err();
+            let (valid, Some(error)) = grants(format!("{file}\nreader certificate z").as_bytes()) else { panic!() };
+            let valid = Vec::from_iter(valid.iter().map(|grant| (grant.name.as_str(), grant.is_operator)));
+            assert_eq!(valid, [("a", false), ("a", false), ("z", false)], "{line}");
             assert!(error.starts_with("line 3 ") && !error.contains("hunter2"), "{line}: {error}");
         }
     }

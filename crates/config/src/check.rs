@@ -13,7 +13,7 @@ use super::{names, parse};
 use waystation_crypto::noise::StaticKey;
 use waystation_domain::spelling::unquoted;
 use waystation_platform::file;
-use waystation_security::reload::{Fault, Reloaded};
+use waystation_security::reload::{Fault, Partial, Reloaded, is_missing};
 use waystation_security::web_push::VapidKey;
 
 /// Space in a send queue for what the relay adds to the largest message, in bytes.
@@ -47,7 +47,8 @@ fn parse_token(bytes: &[u8]) -> Option<Secret> {
     parse::token(text).filter(|token| !token.expose().is_empty())
 }
 
-/// Reads a secret by `parse`. One from a file is reloaded when the file changes.
+/// Reads a secret by `parse`. One from a file is reloaded when the file changes, and is empty while the file holds no
+/// valid secret. If `parse` accepts an empty file, the file may also be missing.
 pub(super) fn live_secret(
     values: &Values,
     direct: &Setting,
@@ -55,13 +56,15 @@ pub(super) fn live_secret(
     parse: fn(&[u8]) -> Option<Secret>,
 ) -> Result<Option<Secret>, ConfigError> {
     let kind = direct.kind;
-    let make = move |contents: &[Vec<u8>]| {
-        contents.first().and_then(|bytes| parse(bytes)).ok_or_else(|| (0, format!("must hold {kind}")))
+    let read = move |bytes: &[u8]| match parse(bytes) {
+        Some(secret) => (secret, None),
+        None => (Secret::new(b""), Some(format!("must hold {kind}"))),
     };
+    let is_optional = parse(b"").is_some();
     match values.optional(file, parse::path)? {
         // Only a regular file can change; the contents of a pipe stay.
-        Some(path) if path.is_file() && !values.is_given(direct) => {
-            reloaded(file.name, &[(file, path)], make).map(|file| Some(Secret::following(file)))
+        Some(path) if (path.is_file() || (is_optional && is_missing(&path))) && !values.is_given(direct) => {
+            revocable(file.name, file, path, is_optional, read).map(|file| Some(Secret::following(file)))
         }
         _ => direct_or_file(values, direct, file, parse),
     }
@@ -108,6 +111,18 @@ pub(super) fn reloaded<T>(
         let setting = files.get(fault.index).map_or("", |(setting, _)| setting.name);
         ConfigError::named_file(setting, &fault.path, fault.reason)
     })
+}
+
+/// Reads the file of a secret or a list as [`Reloaded::revocable`] does.
+pub(super) fn revocable<T>(
+    name: &'static str,
+    setting: &Setting,
+    path: PathBuf,
+    is_optional: bool,
+    parse: impl Fn(&[u8]) -> Partial<T> + Clone + Send + Sync + 'static,
+) -> Result<Reloaded<T>, ConfigError> {
+    Reloaded::revocable(name, path, is_optional, parse)
+        .map_err(|fault| ConfigError::named_file(setting.name, &fault.path, fault.reason))
 }
 
 /// Checks the addresses for other nodes: one that other machines can reach needs a cluster secret, and an unspecified
@@ -199,7 +214,8 @@ pub(super) fn without_effect(values: &Values) -> Vec<String> {
              none is reached",
         ),
     ];
-    found.into_iter().filter(|(applies, _)| *applies).map(|(_, warning)| warning.to_owned()).collect()
+    let found = found.into_iter().filter(|(applies, _)| *applies).map(|(_, warning)| warning.to_owned());
+    found.chain(super::secondary::missing_files(values)).collect()
 }
 
 /// Whether a seed certainly is on this machine; no name is looked up.

@@ -47,11 +47,14 @@ pub enum JwksSource {
 
 impl JwksSource {
     pub(super) fn open(location: Location) -> Result<Self, ConfigError> {
-        let parse = |contents: &[Vec<u8>]| JwkSet::parse(&contents.concat()).map_err(|error| (0, error.to_string()));
+        let parse = |bytes: &[u8]| match JwkSet::parse(bytes) {
+            Ok(keys) => (keys, None),
+            Err(error) => (JwkSet::default(), Some(error.to_string())),
+        };
         match location {
             Location::Url(url) => Ok(Self::Url(url)),
             Location::Path(path) => {
-                let file = check::reloaded(table::AUTH_JWKS.name, &[(&table::AUTH_JWKS, path.clone())], parse)?;
+                let file = check::revocable(table::AUTH_JWKS.name, &table::AUTH_JWKS, path.clone(), false, parse)?;
                 // At the start, a set without a key for signatures means that the wrong file was given. After a reload
                 // it is accepted, because it means that the last such key was withdrawn.
                 if file.current().has_only_other_keys() {

@@ -8,6 +8,23 @@ use super::secret::Secret;
 use super::setting::Setting;
 use super::table;
 use super::values::Values;
+use waystation_security::reload::is_missing;
+
+/// The files of secondary secrets. Deleting one withdraws its secret, so it must not keep a node from starting.
+const FILES: [&Setting; 5] = [
+    &table::CLUSTER_SECONDARY_SECRET_FILE,
+    &table::FEDERATION_SECONDARY_SECRET_FILE,
+    &table::AUTH_SECONDARY_SECRET_FILE,
+    &table::TURN_SECONDARY_SECRET_FILE,
+    &table::ADMIN_SECONDARY_TOKEN_FILE,
+];
+
+/// Returns a warning for each secondary file that does not exist, because its path may be misspelt.
+pub(super) fn missing_files(values: &Values) -> impl Iterator<Item = String> {
+    let path = |file| values.optional(file, parse::path).ok().flatten();
+    let missing = FILES.into_iter().filter(move |file| path(*file).is_some_and(|path| is_missing(&path)));
+    missing.map(|file| format!("the file in {} does not exist, so there is no secondary secret", file.name))
+}
 
 /// Reads the secondary secret of the cluster.
 pub(super) fn cluster(values: &Values) -> Result<Option<Secret>, ConfigError> {
@@ -21,8 +38,12 @@ pub(super) fn federation(values: &Values) -> Result<Option<Secret>, ConfigError>
     read(values, first, [&table::FEDERATION_SECONDARY_SECRET, &table::FEDERATION_SECONDARY_SECRET_FILE])
 }
 
-fn read(values: &Values, first: [&Setting; 2], [direct, file]: [&Setting; 2]) -> Result<Option<Secret>, ConfigError> {
-    let secret = check::direct_or_file(values, direct, file, parse::secondary_secret)?;
+fn read(
+    values: &Values,
+    first: [&Setting; 2],
+    [direct, file]: [&'static Setting; 2],
+) -> Result<Option<Secret>, ConfigError> {
+    let secret = check::live_secret(values, direct, file, parse::secondary_secret)?;
     let secret = secret.filter(|secret| !secret.expose().is_empty());
     if secret.is_some() {
         needs(values, &first, if values.is_given(direct) { direct } else { file })?
@@ -72,7 +93,19 @@ mod tests {
             assert!(secondary(&from_file, path).is_empty());
             std::fs::write(path, "short").unwrap();
             assert!(errors(&[(&first, OLD), (&from_file, path)]).contains("at least 16 bytes"));
-            assert!(errors(&[(&first, OLD), (&from_file, "/nonexistent")]).contains(&from_file));
+            assert!(secondary(&from_file, "/nonexistent").is_empty());
+        }
+    }
+
+    #[test]
+    fn a_missing_secondary_file_has_a_warning_and_any_other_stops_the_start() {
+        let first = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&first, [OLD, NEW].concat()).unwrap();
+        for file in super::FILES.map(|file| file.name) {
+            let primary = file.replace("_SECONDARY", "");
+            let config = Config::from_pairs([(&*primary, first.path().to_str().unwrap()), (file, "/nonexistent")]);
+            assert!(config.unwrap().notes.concat().contains(file), "{file}");
+            assert!(errors(&[(&primary, "/nonexistent")]).contains(&primary));
         }
     }
 

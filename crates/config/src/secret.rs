@@ -25,7 +25,8 @@ impl Secret {
         &self.bytes
     }
 
-    /// The current secret: one that was read from a [file](Self::file) changes with it.
+    /// The current secret: one that was read from a [file](Self::file) changes with it. It is empty once it has been
+    /// withdrawn, and must then admit nobody.
     #[must_use]
     pub fn current(&self) -> Self {
         self.file.as_ref().map_or_else(|| self.clone(), |file| Self::clone(&file.current()))

@@ -1,10 +1,10 @@
 //! The file with fixed TURN users: `name:password` on each line, as in coturn's `user=` option.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 
 use waystation_domain::spelling::unquoted;
-use waystation_security::reload::Fault;
+use waystation_security::reload::Partial;
 
 /// Longest user name, in bytes (RFC 8489, section 14.3).
 const MAX_NAME_BYTES: usize = 508;
@@ -29,24 +29,31 @@ impl TurnUsers {
         self.0.get(name)
     }
 
-    /// Reads the file. An error names the line and none of its text, which may be a password.
-    pub(super) fn from_file(contents: &[Vec<u8>]) -> Result<Self, Fault> {
-        let text = contents.first().and_then(|bytes| str::from_utf8(bytes).ok());
-        text.ok_or_else(|| "must be UTF-8 text".to_owned()).and_then(Self::parse).map_err(|reason| (0, reason))
-    }
-
-    fn parse(text: &str) -> Result<Self, String> {
-        let mut users = HashMap::new();
-        for (number, line) in (1..).zip(text.lines().map(str::trim)) {
-            if line.is_empty() || line.starts_with('#') {
-                continue;
-            }
-            let (name, password) = user(line).map_err(|fault| format!("line {number} {fault}"))?;
-            if users.insert(name.to_owned(), password).is_some() {
-                return Err(format!("line {number} repeats the name of an earlier line"));
-            }
+    /// Reads the valid lines. A fault names the line and none of its text, which may be a password.
+    pub(super) fn from_file(bytes: &[u8]) -> Partial<Self> {
+        let (mut users, mut seen, mut first_fault) = (HashMap::new(), HashSet::new(), None);
+        for (number, line) in (1..).zip(bytes.split(|byte| *byte == b'\n')) {
+            let fault = match str::from_utf8(line).map(str::trim) {
+                Ok(line) if line.is_empty() || line.starts_with('#') => continue,
+                Ok(line) => match user(line) {
+                    Ok((name, password)) if seen.insert(name) => {
+                        users.insert(name.to_owned(), password);
+                        continue;
+                    }
+                    Ok((name, password)) => {
+                        // Of two passwords, either may be the one that was to be replaced.
+                        if users.get(name) != Some(&password) {
+                            users.remove(name);
+                        }
+                        "repeats the name of an earlier line"
+                    }
+                    Err(fault) => fault,
+                },
+                Err(_) => "must be UTF-8 text",
+            };
+            first_fault.get_or_insert_with(|| format!("line {number} {fault}"));
         }
-        Ok(Self(users))
+        (Self(users), first_fault)
     }
 }
 
@@ -80,6 +87,17 @@ mod tests {
 
     use super::*;
 
+    fn parse(text: &str) -> Result<TurnUsers, String> {
+        let (users, fault) = TurnUsers::from_file(text.as_bytes());
+        fault.map_or(Ok(users), Err)
+    }
+
+    #[test]
+    fn an_invalid_line_takes_no_other_with_it() {
+        let (users, _) = TurnUsers::from_file(b"ann:a\nbob\ncy:\xff\ndi:old\ndi:new\nann:a\neve:e");
+        assert_eq!(HashSet::<&str>::from_iter(users.0.keys().map(String::as_str)), ["ann", "eve"].into());
+    }
+
     #[test]
     fn users_are_read_as_people_and_coturn_write_them() {
         let expected = TurnPassword::Text("pass:word #1".into());
@@ -89,12 +107,12 @@ mod tests {
             "  user = \"alice:pass:word #1\"\r",
             "alice: 'pass:word #1'",
         ] {
-            let users = TurnUsers::parse(&format!("# Phones\r\n\r\n{line}\nuser:other\n")).unwrap();
+            let users = parse(&format!("# Phones\r\n\r\n{line}\nuser:other\n")).unwrap();
             assert_eq!(users.password("alice"), Some(&expected), "{line}");
             assert!(users.password("user").is_some() && users.password("bob").is_none());
             assert!(!format!("{users:?}").contains("word #1"));
         }
-        let users = TurnUsers::parse(&format!("user=alice:0x{}", "aB".repeat(16))).unwrap();
+        let users = parse(&format!("user=alice:0x{}", "aB".repeat(16))).unwrap();
         assert_eq!(users.password("alice"), Some(&TurnPassword::Key([0xab; 16])));
     }
 
@@ -102,7 +120,7 @@ mod tests {
     fn an_error_names_the_line_and_not_its_text() {
         let long = format!("{}:hunter2", "x".repeat(509));
         for bad in ["hunter2", ":hunter2", "bob:", "bob:0xhunter2", "denied-peer-ip=::1", "alice:hunter2", &long] {
-            let error = TurnUsers::parse(&format!("alice:first\n{bad}")).unwrap_err();
+            let error = parse(&format!("alice:first\n{bad}")).unwrap_err();
             assert!(error.starts_with("line 2 ") && !error.contains("hunter2"), "{bad}: {error}");
         }
     }
@@ -110,13 +128,13 @@ mod tests {
     proptest! {
         #[test]
         fn a_written_user_is_read(name in "[a-z@.0-9]{1,20}", password in "[a-zA-Z1-9:=#+/]{1,40}") {
-            let users = TurnUsers::parse(&format!("{name}:{password}")).unwrap();
+            let users = parse(&format!("{name}:{password}")).unwrap();
             prop_assert_eq!(users.password(&name), Some(&TurnPassword::Text(password)));
         }
 
         #[test]
         fn no_text_gives_an_empty_name_or_password(text in "[user=:0x \"'#\n]{0,30}|\\PC*") {
-            for (name, password) in TurnUsers::parse(&text).unwrap_or_default().0 {
+            for (name, password) in TurnUsers::from_file(text.as_bytes()).0.0 {
                 prop_assert!(!name.is_empty() && password != TurnPassword::Text(String::new()));
             }
         }

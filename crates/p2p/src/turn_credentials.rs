@@ -98,12 +98,13 @@ impl TurnCredentials {
 }
 
 impl TurnCredentialsSettings {
-    /// Makes the credentials of `user`, valid from `now`. `None` if there is no server for them.
+    /// Makes the credentials of `user`, valid from `now`. `None` if there is no server or no secret for them.
     #[must_use]
     pub fn credentials(&self, user: &impl Display, now: Millis) -> Option<Response> {
         let uris = Some((self.uris)()).filter(|uris| !uris.is_empty())?;
         let username = format!("{}:{user}", now.plus(self.life).0 / 1000);
-        let password = turn_password(self.secret.current().expose(), &username);
+        let secret = Some(self.secret.current()).filter(|secret| !secret.expose().is_empty())?;
+        let password = turn_password(secret.expose(), &username);
         Some(Response { username, password, ttl: self.life.as_secs(), uris })
     }
 }

@@ -6,6 +6,7 @@ use aws_lc_rs::signature::{self, RsaParameters, RsaPublicKeyComponents, Unparsed
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::signer::Signer;
 use super::web_push::decode_key;
 
 /// The smallest RSA key that verifies a signature.
@@ -95,6 +96,13 @@ impl PublicKey {
     #[must_use]
     pub fn id(&self) -> Option<&str> {
         self.members.kid.as_deref()
+    }
+
+    /// Identifies this key of the issuer with this index. `kid` would not, because a new key may reuse it.
+    #[must_use]
+    pub fn signer(&self, issuer: usize) -> Signer {
+        let (Material::Rsa(RsaPublicKeyComponents { n: bytes, .. }) | Material::Point(bytes)) = &self.material;
+        Signer::of_public_key(issuer, bytes)
     }
 
     /// Whether the key is meant for the algorithm of this name (RFC 8725, section 3.1).

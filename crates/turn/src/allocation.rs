@@ -46,8 +46,7 @@ pub struct Allocation {
     /// The request that created it, by which repeats are recognised.
     pub transaction: TransactionId,
     pub username: String,
-    /// The client signs with this password for as long as the allocation lasts, even if the credentials expire or the
-    /// secret is replaced.
+    /// The client signs with this password for as long as the allocation lasts, even if the credentials expire.
     pub password: TurnPassword,
     pub permit: Permit,
     /// The relayed addresses of IPv4 and IPv6.

@@ -45,7 +45,7 @@ impl Credentials {
             key.has_signed(message).then(|| Self { username: username.to_owned(), password, key, is_fixed, nonce })
         };
         let made_with = |secret: &Secret| {
-            // A secondary secret is empty once it is withdrawn, and anybody could sign with that.
+            // A secret is empty once it is withdrawn, and anybody could sign with that.
             let secret = Some(secret.current()).filter(|secret| !secret.expose().is_empty())?;
             signed_with(TurnPassword::Text(turn_password(secret.expose(), username)), false)
         };
@@ -86,6 +86,17 @@ impl Credentials {
         }
         Username::parse(&self.username).filter(|name| !name.has_expired(now)).map(|name| name.digest(client))
     }
+}
+
+/// Whether this is still the user's password, in the list of fixed users or by one of the secrets.
+pub fn is_current(shared: &Shared, username: &str, password: &TurnPassword) -> bool {
+    let settings = &shared.settings;
+    let secrets = [Some(&settings.secret), settings.config.secondary_secret.as_ref(), shared.secondary_secret.get()];
+    let makes_it = |secret: Secret| {
+        !secret.expose().is_empty() && *password == TurnPassword::Text(turn_password(secret.expose(), username))
+    };
+    settings.config.users.as_ref().is_some_and(|users| users.current().password(username) == Some(password))
+        || secrets.into_iter().flatten().map(Secret::current).any(makes_it)
 }
 
 /// A parsed user name of time-limited credentials.

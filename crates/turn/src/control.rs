@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::auth::user_of;
+use super::auth::{is_current, user_of};
 use waystation_domain::clock::Millis;
 
 use super::allocation::Allocation;
@@ -40,6 +40,8 @@ pub enum Selector {
     Relayed(SocketAddr),
     /// All allocations of blocked users and networks.
     Blocked,
+    /// All allocations whose secret or fixed password has been withdrawn.
+    Withdrawn,
 }
 
 /// The server has stopped and cannot answer.
@@ -73,6 +75,7 @@ impl Server {
     pub(super) fn end_selected(&mut self, which: &Selector, io: &mut impl Io) -> usize {
         let is_selected = |client: &Client, allocation: &Allocation| match which {
             Selector::Blocked => self.is_blocked(client, &allocation.username),
+            Selector::Withdrawn => !is_current(&self.shared, &allocation.username, &allocation.password),
             Selector::User(user) => allocation.user() == user,
             Selector::Relayed(address) => allocation.relays.iter().flatten().any(|relay| relay.address == *address),
         };

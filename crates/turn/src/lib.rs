@@ -176,6 +176,7 @@ impl TurnServer {
             let accepting = accept::accept(workers.clone(), listener, supervisor.clone());
             supervisor.spawn_until_stopped("TURN connections", accepting);
         }
+        supervisor.spawn_quiet_until_stopped(workers.clone().follow_keys());
         let all = workers.clone();
         supervisor.spawn_until_stopped("TURN expiry", async move {
             loop {

@@ -15,14 +15,16 @@ use std::time::Duration;
 use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 
+use waystation_config::Secret;
 use waystation_domain::ids::NodeRun;
 use waystation_platform::Poller;
 use waystation_platform::time;
+use waystation_security::reload::{Reloaded, settled};
 
 use super::bind::{bind_relay, relay_ip};
 use super::buffers::HEADROOM;
 use super::client::{Client, Transport};
-use super::control::AllocationInfo;
+use super::control::{AllocationInfo, Selector};
 use super::family::Family;
 use super::outbox::Outbox;
 use super::readable::Readable;
@@ -169,6 +171,20 @@ impl Workers {
             }
         }
         self.shared.sweep(now.monotonic);
+    }
+
+    /// Ends allocations whenever their secret or their user has left its file. Runs until the node stops.
+    pub async fn follow_keys(self: Arc<Self>) {
+        let settings = &self.shared.settings;
+        let secrets = [Some(&settings.secret), settings.config.secondary_secret.as_ref()];
+        let mut changes = Vec::from_iter(secrets.into_iter().flatten().filter_map(Secret::file).map(Reloaded::changes));
+        changes.extend(settings.config.users.as_ref().map(Reloaded::changes));
+        loop {
+            settled(&mut changes).await;
+            for worker in &self.all {
+                self.run(worker, |server, sockets| server.end_selected(&Selector::Withdrawn, sockets));
+            }
+        }
     }
 
     /// Makes allocations at other public addresses from now on, and ends those at the former ones.

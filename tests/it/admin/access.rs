@@ -162,7 +162,12 @@ async fn a_changed_token_replaces_the_old_one() {
         |outcome: &str| format!(r#"waystation_reloads_total{{files="the token of operators",outcome="{outcome}"}}"#);
     std::fs::write(&file, "short").unwrap();
     metric_is(node.public, &reloads("broken"), |count| count == 1.0).await;
-    assert_eq!(status_with(address, Some(&format!("Bearer {TOKEN}"))).await, Code::Ok, "the old one stays");
+    assert_eq!(
+        status_with(address, Some(&format!("Bearer {TOKEN}"))).await,
+        Code::Unauthenticated,
+        "the old one has ended"
+    );
+    assert_eq!(status_with(address, Some("Bearer ")).await, Code::Unauthenticated);
     std::fs::write(&file, NEW).unwrap();
     metric_is(node.public, &reloads("taken"), |count| count == 1.0).await;
     assert_eq!(status_with(address, Some(&format!("Bearer {TOKEN}"))).await, Code::Unauthenticated);

@@ -17,6 +17,7 @@ use waystation::admin_client::AdminClient;
 
 use crate::support::admin::{channel, printed, run};
 use crate::support::metrics::metric_is;
+use crate::support::process::OWN_SEED;
 use crate::support::tls::{Authority, TlsFiles};
 use crate::support::{
     Process, TestMailbox, TestNode, as_settings, free_address, get, id, in_time, is_open, until_async,
@@ -137,7 +138,7 @@ async fn records_have_a_hash_that_can_be_computed_later_and_no_filter_silences_t
 #[tokio::test]
 async fn the_outcome_is_recorded_after_the_caller_has_hung_up() {
     let cluster = ("RELAY_CLUSTER_ID", "hung-up");
-    let (mut process, address) = start(&[cluster, ("RELAY_NODE_ID", "first")]).await;
+    let (mut process, address) = start(&[cluster, ("RELAY_NODE_ID", "first"), OWN_SEED]).await;
     let other = Process::start(&[cluster, ("RELAY_CLUSTER_SEEDS", &process.gossip.to_string())]).await;
     until_async("the nodes meet", async || printed(address, &["members", "--json"]).await.lines().count() == 2).await;
     other.sigstop();
@@ -184,6 +185,28 @@ async fn a_revoked_token_loses_its_calls_and_streams_and_the_unnamed_token_stays
     assert_eq!(call(address, "NodeStatus", OPERATOR, &[]).await, Code::Unauthenticated);
     let blocks = printed(address, &["--token-file", &token, "blocks", "--reveal-ids", "--json"]).await;
     assert!(blocks.contains(r#""author":"token jo","reason":"spam""#), "{blocks}");
+}
+
+#[tokio::test]
+async fn a_deleted_token_and_an_operator_who_is_removed_with_a_typo_lose_their_calls_and_streams() {
+    const OLD: &str = "the-token-that-has-leaked";
+    let ((_file, roles), (_token, token), (secondary, path)) = (roles(), file("the-unnamed-token"), file(OLD));
+    let files = [("RELAY_ADMIN_TOKEN_FILE", &*token), ("RELAY_ADMIN_SECONDARY_TOKEN_FILE", &path)];
+    let node = TestNode::start(&[("RELAY_ADMIN_ROLES_FILE", &roles), files[0], files[1]]).await;
+    let (address, mut streams) = (node.node().admin, Vec::new());
+    for token in [OPERATOR, OLD] {
+        let mut request = Request::new(WatchMembersRequest {});
+        request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().unwrap());
+        streams.push((token, AdminClient::new(channel(address).await).watch_members(request).await.unwrap()));
+    }
+    std::fs::write(&roles, format!("raeder token new token-of-a-newcomer\nreader token board {READER}")).unwrap();
+    drop(secondary);
+    for (token, stream) in streams {
+        let ended = in_time("the stream ends", stream.into_inner().try_collect::<Vec<_>>()).await;
+        assert_eq!(ended.unwrap_err().code(), Code::PermissionDenied);
+        assert_eq!(call(address, "NodeStatus", token, &[]).await, Code::Unauthenticated);
+    }
+    assert_eq!(call(address, "NodeStatus", READER, &[]).await, Code::Ok);
 }
 
 #[tokio::test]

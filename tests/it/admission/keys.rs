@@ -50,7 +50,7 @@ async fn await_verdict(node: &TestNode, changing: &str, wanted: &str, lasting: &
     .await;
 }
 
-async fn node_with_key_server() -> (TestNode, HttpsServer) {
+pub async fn node_with_key_server() -> (TestNode, HttpsServer) {
     let authority = Authority::new();
     let server = HttpsServer::start(&authority, "127.0.0.1").await;
     let (url, roots) = (server.url("/keys"), authority.file());

@@ -124,7 +124,7 @@ async fn expiry_and_a_block_end_connections_reservations_and_registrations() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mailbox_stream_follows_a_renewal_that_its_node_has_missed_and_ends_with_the_admission() {
-    let nodes = TestNode::cluster(2, &with(&[SECRET])).await;
+    let nodes = TestNode::cluster(2, &with(&[SECRET, ("RELAY_AUTH_SERVICES", "mailbox")])).await;
     let [here, there] = [0, 1].map(|at| nodes[at].node().cluster.records.clone());
     let peer = admitted(&nodes[0], "first").await;
     peer.dial(&relay(&nodes[1]), relay_id(&nodes[1])).await.unwrap();

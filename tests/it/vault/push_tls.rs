@@ -5,7 +5,7 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
-use waystation::observe::metrics::Dropped;
+use waystation::observe::metrics::{Dropped, Reloads};
 
 use crate::support::metrics::counter_is;
 use crate::support::tls::Authority;
@@ -35,14 +35,19 @@ async fn called(tls: TlsAcceptor, trusted: Option<&str>) -> (TestNode, std::io::
     // Empty is unset.
     let trusted = ("RELAY_OUTBOUND_CA_FILE", trusted.unwrap_or_default());
     let node = TestNode::start(&[("RELAY_VAULT_PUSH_URL", &url), trusted]).await;
+    let call = pushed(&node, &service, tls).await;
+    (node, call)
+}
+
+/// Sends a request to [`VAULT`], and returns the push call.
+async fn pushed(node: &TestNode, service: &TcpListener, tls: TlsAcceptor) -> std::io::Result<String> {
     let mut body = registration(VAULT, SEED);
     body["token"] = json!("ExpoPushToken[x]");
     post(node.public, "/v1/devices/push-token", &body).await.expect(200);
     post(node.public, "/v1/mobile/vaults/vault_demo01/online", &registration(VAULT, SEED)).await.expect(200);
     let mut agent = TestAgent::connect(node.public).await;
     agent.ask(VAULT, "req_1").await;
-    let call = in_time("a call to the push service", call(&service, tls)).await;
-    (node, call)
+    in_time("a call to the push service", call(service, tls)).await
 }
 
 #[tokio::test]
@@ -51,6 +56,22 @@ async fn a_push_service_with_a_certificate_of_a_configured_authority_is_called()
     let (_node, call) = called(authority.acceptor("127.0.0.1"), Some(&authority.file())).await;
     let text = call.unwrap();
     assert!(text.starts_with("POST /push ") && text.contains("ExpoPushToken[x]") && text.contains("req_1"), "{text}");
+}
+
+#[tokio::test]
+async fn the_access_token_follows_its_file() {
+    const SETTING: &str = "RELAY_VAULT_PUSH_ACCESS_TOKEN_FILE";
+    let (authority, file) = (Authority::new(), tempfile::NamedTempFile::new().unwrap());
+    std::fs::write(&file, "before").unwrap();
+    let service = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (url, trusted) = (format!("https://{}/push", service.local_addr().unwrap()), authority.file());
+    let token = (SETTING, file.path().to_str().unwrap());
+    let node = TestNode::start(&[("RELAY_VAULT_PUSH_URL", &url), ("RELAY_OUTBOUND_CA_FILE", &trusted), token]).await;
+    std::fs::write(&file, "after").unwrap();
+    let taken = Reloads { files: SETTING, outcome: "taken" };
+    counter_is(|| node.node().metrics.reloads.get_or_create(&taken).get(), 1).await;
+    let text = pushed(&node, &service, authority.acceptor("127.0.0.1")).await.unwrap();
+    assert!(text.contains("Bearer after\r\n"), "{text}");
 }
 
 #[tokio::test]

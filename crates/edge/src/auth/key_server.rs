@@ -33,6 +33,7 @@ const BACKOFF: (Duration, Duration) = (Duration::from_secs(2), Duration::from_se
 pub struct KeyServer {
     fetcher: KeyFetcher,
     state: watch::Sender<State>,
+    changes: watch::Sender<()>,
     cooldown: ConnectionLimiter,
 }
 
@@ -50,7 +51,8 @@ impl KeyServer {
     /// Starts without keys. The caller must drive [`KeyServer::run`].
     pub fn new(fetcher: KeyFetcher) -> Self {
         let state = watch::Sender::new(State { is_awaited: true, ..State::default() });
-        Self { fetcher, state, cooldown: ConnectionLimiter::with_period(NonZeroU32::MIN, COOLDOWN) }
+        let cooldown = ConnectionLimiter::with_period(NonZeroU32::MIN, COOLDOWN);
+        Self { fetcher, state, changes: watch::Sender::new(()), cooldown }
     }
 
     /// Returns the last good set, which is empty until there has been one.
@@ -61,6 +63,16 @@ impl KeyServer {
     /// Whether the node has a set, even an empty one.
     pub fn has_set(&self) -> bool {
         self.state.borrow().fetched.is_some()
+    }
+
+    /// Whether the node has a set that was fetched after this time.
+    pub fn is_newer_than(&self, time: Millis) -> bool {
+        self.state.borrow().fetched > Some(time)
+    }
+
+    /// Returns a receiver that is notified when the node gets its first set, or one with other keys.
+    pub fn changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
     }
 
     /// Whether the last fetch has failed, so that the server may have keys that this node lacks.
@@ -114,12 +126,17 @@ impl KeyServer {
 
     /// Ends a fetch: installs `newer` if it is given, and releases the waiting clients.
     fn finish_fetch(&self, newer: Option<(JwkSet, Millis)>, has_failed: bool) {
+        let differs =
+            newer.as_ref().is_some_and(|(keys, _)| !self.has_set() || keys.to_json() != self.keys().to_json());
         self.state.send_modify(|state| {
             (state.is_awaited, state.has_failed) = (false, has_failed);
             if let Some((keys, fetched)) = newer {
                 (state.keys, state.fetched) = (Arc::new(keys), Some(fetched));
             }
         });
+        if differs {
+            self.changes.send_replace(());
+        }
     }
 }
 

@@ -8,9 +8,10 @@
 //! | `policy` | checks a token's claims against the settings |
 //! | `key_server` | keeps the JWK Set of an issuer current |
 //! | `key_fetcher`, `saved_keys` | download a JWK Set, and save it for the next start |
+//! | `signers` | knows which keys have been withdrawn |
 //! | `check` | checks a token without a running node |
 //! | `request` | finds the token of an HTTP request, and guards routes |
-//! | `socket` | closes a WebSocket or mailbox stream when its token expires, and accepts renewed tokens |
+//! | `socket` | closes a WebSocket or mailbox stream when its token or key ends, and accepts renewed tokens |
 //! | `refusal` | the reasons for refusing a client, and how they are sent |
 
 mod check;
@@ -20,11 +21,14 @@ pub mod policy;
 mod refusal;
 mod request;
 mod saved_keys;
+mod signers;
 mod socket;
 pub mod token;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+
+use tokio::sync::watch;
 
 use super::Edge;
 pub use check::check;
@@ -35,6 +39,7 @@ pub(super) use refusal::RETRY_AFTER;
 pub use refusal::{AuthRefusal, Fault};
 pub(super) use request::token_of;
 pub use saved_keys::SavedKeys;
+use signers::Signers;
 pub(super) use socket::{Denial, Grant};
 use token::Token;
 use waystation_config::{AuthConfig, Service, ServiceSet};
@@ -48,6 +53,7 @@ use waystation_platform::time;
 use waystation_security::jwk_set::JwkSet;
 use waystation_security::limiter::{DigestKey, KeyedLimiter};
 use waystation_security::quota::Quota;
+use waystation_security::signer::{IsWithdrawn, Signer};
 use waystation_security::subject::Subject;
 
 /// Checks the tokens of a node's clients, and keeps the limits of their subjects.
@@ -56,6 +62,7 @@ pub struct Auth {
     policy: Policy,
     /// The key server of each issuer, in the order of `policy.issuers`. `None` if the issuer's keys are not fetched.
     key_servers: Vec<Option<Arc<KeyServer>>>,
+    signers: Arc<Signers>,
     requests: KeyedLimiter<DigestKey>,
     messages: Arc<KeyedLimiter<DigestKey>>,
     connections: Quota<DigestKey>,
@@ -74,6 +81,7 @@ pub(super) struct Admitted {
     pub subject: Subject,
     pub services: ServiceSet,
     pub expires: Millis,
+    pub signer: Signer,
 }
 
 impl Auth {
@@ -94,20 +102,43 @@ impl Auth {
         for issuer in &policy.issuers {
             key_servers.push(KeyFetcher::new(issuer, config, outbound)?.map(KeyServer::new).map(Arc::new));
         }
+        let signers = Signers::new(&policy, &key_servers);
+        edge.supervisor.spawn_quiet_until_stopped(signers.clone().follow(peers.clone()));
         for server in key_servers.iter().flatten().cloned() {
             edge.supervisor.spawn_until_stopped("keys of tokens", server.run(saved.clone(), edge.metrics.clone()));
         }
-        Ok(Arc::new(Self {
+        let this = Arc::new(Self {
             services: config.services,
             policy,
             key_servers,
+            signers,
             requests: KeyedLimiter::per_minute(config.subject_rate, tracked),
             messages: Arc::new(KeyedLimiter::per_minute(config.subject_message_rate, tracked)),
             connections: Quota::default(),
             max_connections: config.subject_max_connections.into(),
             peers,
             edge: edge.clone(),
-        }))
+        });
+        this.peers.iter().for_each(|gate| gate.use_keys(this.is_withdrawn()));
+        Ok(this)
+    }
+
+    /// Returns the check of keys for the passes of libp2p peers, which other nodes may have issued.
+    #[must_use]
+    pub fn is_withdrawn(&self) -> IsWithdrawn {
+        let signers = self.signers.clone();
+        Arc::new(move |signer, accepted| signers.is_withdrawn(signer, accepted))
+    }
+
+    /// Whether a key that this node has accepted has been withdrawn since.
+    pub(crate) fn has_withdrawn(&self, signer: Signer) -> bool {
+        self.signers.is_withdrawn(signer, Millis(0))
+    }
+
+    /// Returns a receiver that is notified when a key may have been withdrawn.
+    #[must_use]
+    pub fn key_changes(&self) -> watch::Receiver<Vec<Signer>> {
+        self.signers.changes()
     }
 
     /// Applies the reloaded limits of subjects.
@@ -139,7 +170,7 @@ impl Auth {
     /// here, because the caller may still serve the client without a token. The token must be good for one of the
     /// `wanted` services, if there are any.
     async fn admit(&self, token: Option<&str>, wanted: &[Service]) -> Result<Admitted, AuthRefusal> {
-        let Verified { subject, services, expires, by_secondary } =
+        let Verified { subject, services, expires, by_secondary, signer } =
             self.verify(token.ok_or(AuthRefusal::Missing)?).await?;
         let metrics = &self.edge.metrics;
         if by_secondary {
@@ -155,7 +186,7 @@ impl Auth {
             return Err(AuthRefusal::Service);
         }
         metrics.edge.admitted.inc();
-        Ok(Admitted { subject, services, expires })
+        Ok(Admitted { subject, services, expires, signer })
     }
 
     /// Verifies a token. If it fails in a way that a new key would explain, this refreshes the JWK Set and tries again.

@@ -7,6 +7,7 @@ use super::token::Token;
 use waystation_config::{AuthConfig, Issuer, Secret, Service, ServiceSet};
 use waystation_domain::clock::Millis;
 use waystation_security::jwk_set::JwkSet;
+use waystation_security::signer::Signer;
 use waystation_security::subject::MAX_SUBJECT_BYTES;
 
 /// The claim that lists the services for which a token is good. Providers use `scope` for their own purposes.
@@ -27,7 +28,7 @@ pub struct Policy {
     config: AuthConfig,
     pub(super) issuers: Vec<Issuer>,
     audiences: Vec<String>,
-    secrets: Vec<Secret>,
+    pub(super) secrets: Vec<Secret>,
 }
 
 /// The contents of a valid token.
@@ -40,6 +41,8 @@ pub struct Verified {
     pub expires: Millis,
     /// Whether the token was signed with the secondary secret.
     pub by_secondary: bool,
+    /// The key that has signed the token.
+    pub signer: Signer,
 }
 
 /// Why a token is not valid.
@@ -72,10 +75,10 @@ impl Policy {
         let signer = *issuer.as_ref().unwrap_or(&0);
         // A token of an unknown issuer is refused anyway. The secret then only decides whether the refusal is logged.
         let takes_secret = issuer.is_err() || self.takes_secret(token, signer);
-        let signature = token.verify(if takes_secret { &self.secrets } else { &[] }, keys);
+        let signature = token.verify(signer, if takes_secret { &self.secrets } else { &[] }, keys);
         match (signature, self.subject(token, signer), issuer, self.audience(token), expiry(token, now)) {
-            (Ok(by_secondary), Ok(subject), Ok(_), Ok(()), Ok(expires)) => {
-                Ok(Verified { subject, services: services(token), expires, by_secondary })
+            (Ok((signer, by_secondary)), Ok(subject), Ok(_), Ok(()), Ok(expires)) => {
+                Ok(Verified { subject, services: services(token), expires, by_secondary, signer })
             }
             (signature, subject, issuer, audience, expiry) => {
                 let is_signed = signature.is_ok();

@@ -89,7 +89,7 @@ impl AuthRefusal {
             }
             Self::UnknownKey => "the JWK Set of the relay has no key with the id that the token names",
             Self::Signature => "the signature of the token does not match the keys of the relay",
-            Self::Expired => "the token has expired: get a new one",
+            Self::Expired => "the token has expired, or its key was withdrawn: get a new one",
             Self::ExpiryInMilliseconds => "the claim exp of the token is in milliseconds, but must be in seconds",
             Self::NotYetValid => "the token is not valid yet: check the clock of the server that has signed it",
             Self::Audience => "the claim aud of the token does not match RELAY_AUTH_AUDIENCE",

@@ -10,7 +10,7 @@ use http::StatusCode;
 use http::header::AUTHORIZATION;
 use percent_encoding::percent_decode_str;
 
-use super::Auth;
+use super::{Auth, AuthRefusal};
 use crate::client::ClientInfo;
 use crate::problem::Problem;
 use crate::rate;
@@ -60,8 +60,15 @@ async fn require_token(
         Ok(admitted) => {
             auth.edge.admission.refund_token(address);
             request.extensions_mut().insert(admitted.subject.clone());
+            let signer = admitted.signer;
             request.extensions_mut().insert(admitted);
-            next.run(request).await
+            let response = next.run(request).await;
+            // A request may wait for long, and must not outlast its key.
+            if auth.has_withdrawn(signer) {
+                auth.count(AuthRefusal::Expired, address);
+                return AuthRefusal::Expired.into_response();
+            }
+            response
         }
         Err(why) => {
             if why.is_of_subject() {

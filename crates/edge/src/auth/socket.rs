@@ -1,7 +1,8 @@
 //! Enforces the token of a WebSocket, or of a mailbox stream of libp2p, for as long as the connection lasts.
 //!
-//! The connection is closed when the token expires or its subject is blocked. A client renews its token by sending the
-//! text message `Bearer TOKEN`. No protocol has another message of that form, so one wrapper serves all protocols.
+//! The connection is closed when the token expires, its key is withdrawn or its subject is blocked. A client renews its
+//! token by sending the text message `Bearer TOKEN`. No protocol has another message of that form, so one wrapper
+//! serves all protocols.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,6 +23,7 @@ use waystation_runtime::outbox::Outbox;
 use waystation_runtime::protocol::{Incoming, Priority, Protocol, Rest, Step};
 use waystation_security::limiter::DigestKey;
 use waystation_security::quota::Permit;
+use waystation_security::signer::Signer;
 use waystation_security::subject::Subject;
 use waystation_wire::dcp::session;
 
@@ -35,6 +37,8 @@ pub struct Grant {
     pub subject: Subject,
     /// The expiry of the newest token, in milliseconds since 1970.
     expires: AtomicU64,
+    /// The [`Signer`] of that token.
+    signer: AtomicU64,
     scope: Mutex<Scope>,
     /// The connection of the peer whose admission stands in for a token.
     peer: Option<Arc<Connection>>,
@@ -79,7 +83,7 @@ impl Auth {
         let admitted = gate.admit(connection, Service::Mailbox).await.map_err(AuthRefusal::from).and_then(|peer| {
             self.requests.check(peer.subject).map_err(|_| AuthRefusal::SubjectRate)?;
             let subject = Subject::unnamed(peer.subject, self.messages.clone());
-            Ok(Admitted { subject, services: peer.services, expires: Millis(0) })
+            Ok(Admitted { subject, services: peer.services, expires: Millis(0), signer: Signer::UNKNOWN })
         });
         Ok(Grant { peer: Some(connection.clone()), ..self.grant(admitted, wanted, address)? })
     }
@@ -95,11 +99,12 @@ impl Auth {
             self.edge.admission.refund_upgrade(address);
         }
         let deny = |why| Denial { auth: self.clone(), address, why };
-        let Admitted { subject, services, expires } = admitted.map_err(deny)?;
+        let Admitted { subject, services, expires, signer } = admitted.map_err(deny)?;
         let connection = self.connections.take_one(subject.key(), self.max_connections());
         let _connection = connection.ok_or_else(|| deny(AuthRefusal::SubjectConnections))?;
         let scope = Mutex::new(Scope { wanted, listed: services });
-        Ok(Grant { auth: self.clone(), address, subject, expires: expires.0.into(), scope, peer: None, _connection })
+        let (expires, signer) = (expires.0.into(), signer.0.into());
+        Ok(Grant { auth: self.clone(), address, subject, expires, signer, scope, peer: None, _connection })
     }
 
     /// Counts the refusal and closes the socket with its code, unless the socket is closed already.
@@ -159,14 +164,18 @@ impl Grant {
         (is_guarded && !scope.listed.has(service)).then(denial)
     }
 
-    /// Returns the time for which the grant is sure to last, or why it has ended.
+    /// Returns the time for which the grant is sure to last, or why it has ended. A withdrawn key counts as an expiry,
+    /// because that is the reason at which clients get a new token and reconnect.
     fn time_left(&self) -> Result<Duration, AuthRefusal> {
         let now = time::now();
         let left = Millis(self.expires.load(Ordering::Relaxed)).since(now);
-        if !left.is_zero() {
+        if !left.is_zero() && !self.auth.has_withdrawn(Signer(self.signer.load(Ordering::Relaxed))) {
             return Ok(left);
         }
         match self.peer.as_ref().map(|peer| peer.admission(Service::Mailbox)) {
+            Some(Ok(peer)) if self.auth.signers.is_withdrawn(peer.signers[Service::Mailbox as usize], peer.posted) => {
+                Err(AuthRefusal::Expired)
+            }
             Some(Ok(peer)) if peer.subject == self.subject.key() => Ok(peer.until.since(now).max(RECHECK)),
             Some(Ok(_)) => Err(AuthRefusal::OtherSubject),
             Some(Err(NotAdmitted::Unavailable)) => Err(AuthRefusal::PeerUnavailable),
@@ -181,6 +190,7 @@ impl Grant {
         match self.auth.admit(Some(&token), &wanted).await {
             Ok(new) if new.subject.key() == self.subject.key() => {
                 self.expires.store(new.expires.0, Ordering::Relaxed);
+                self.signer.store(new.signer.0, Ordering::Relaxed);
                 self.scope.lock().listed = new.services;
             }
             Ok(_) => self.auth.close(&outbox, AuthRefusal::OtherSubject, self.address),

@@ -14,6 +14,7 @@ use waystation_config::Secret;
 use waystation_domain::text::excerpt;
 use waystation_security::jwk::{Algorithm, MIN_RSA_BITS, PublicKey};
 use waystation_security::jwk_set::JwkSet;
+use waystation_security::signer::Signer;
 
 /// The longest token, in bytes. Most have one or two thousand, but a Microsoft Entra token with 200 groups has 12,000.
 pub const MAX_TOKEN_BYTES: usize = 16 * 1024;
@@ -100,24 +101,30 @@ impl<'a> Token<'a> {
         Algorithm::named(&self.header.alg).is_some()
     }
 
-    /// Verifies the signature with the secrets or the public keys of one issuer. Returns true if a secret other than
-    /// the first one matched.
-    pub(super) fn verify(&self, secrets: &[Secret], keys: Option<&JwkSet>) -> Result<bool, Fault> {
+    /// Verifies the signature with the secrets or the public keys of the issuer with this index. Returns the key that
+    /// matched, and whether it is a secret other than the first one.
+    pub(super) fn verify(
+        &self,
+        issuer: usize,
+        secrets: &[Secret],
+        keys: Option<&JwkSet>,
+    ) -> Result<(Signer, bool), Fault> {
         let algorithm = match self.header.alg.as_str() {
             "HS256" => hmac::HMAC_SHA256,
             "HS384" => hmac::HMAC_SHA384,
             "HS512" => hmac::HMAC_SHA512,
-            _ => return self.verify_with_public_keys(keys).map(|()| false),
+            _ => return self.verify_with_public_keys(keys).map(|key| (key.signer(issuer), false)),
         };
         if secrets.is_empty() {
             return Err(self.wrong_algorithm("RELAY_AUTH_SECRET is not set, or belongs to another issuer"));
         }
-        let has_signed = |secret: Secret| {
+        let has_signed = |(_, secret): &(usize, Secret)| {
             let key = hmac::Key::new(algorithm, secret.expose());
             // A secret that was withdrawn is empty.
             !secret.expose().is_empty() && hmac::verify(&key, self.message.as_bytes(), &self.signature).is_ok()
         };
-        secrets.iter().map(Secret::current).position(has_signed).map(|index| index > 0).ok_or_else(|| {
+        let found = secrets.iter().map(Secret::current).enumerate().find(has_signed);
+        found.map(|(index, secret)| (Signer::of_secret(secret.expose()), index > 0)).ok_or_else(|| {
             AuthRefusal::Signature.because(
                 "the signature does not match RELAY_AUTH_SECRET. Sign with the secret's text, not decoded and without \
                  a newline",
@@ -125,7 +132,7 @@ impl<'a> Token<'a> {
         })
     }
 
-    fn verify_with_public_keys(&self, keys: Option<&JwkSet>) -> Result<(), Fault> {
+    fn verify_with_public_keys<'k>(&'k self, keys: Option<&'k JwkSet>) -> Result<&'k PublicKey, Fault> {
         let Header { alg, kid, .. } = &self.header;
         let algorithm = Algorithm::named(alg).ok_or_else(|| self.wrong_algorithm("the relay does not support that"))?;
         let keys = keys.ok_or_else(|| {
@@ -143,8 +150,8 @@ impl<'a> Token<'a> {
             return Err(AuthRefusal::UnknownKey.because(format!("kid is {kid}, but the issuer's JWK Set has {known}")));
         }
         let tried: Vec<_> = named.filter(|key| key.is_for(alg)).take(MAX_TRIED_KEYS).collect();
-        if tried.iter().any(|key| key.verifies(algorithm, self.message.as_bytes(), &self.signature)) {
-            Ok(())
+        if let Some(key) = tried.iter().find(|key| key.verifies(algorithm, self.message.as_bytes(), &self.signature)) {
+            Ok(key)
         } else if tried.is_empty() {
             Err(self.wrong_algorithm("the key in the issuer's JWK Set is for another algorithm"))
         } else if tried.iter().all(|key| key.is_weak()) {

@@ -38,7 +38,8 @@ impl MetricsAccess {
         shown.is_some_and(|(scheme, shown)| {
             // Quotes around the setting are not part of the token, but readers may have been set up with them.
             let bare = str::from_utf8(shown).map_or(shown, |shown| unquoted(shown).as_bytes());
-            scheme.eq_ignore_ascii_case(b"Bearer ") && bare.ct_eq(token.current().expose()).into()
+            // A token that was withdrawn is empty.
+            scheme.eq_ignore_ascii_case(b"Bearer ") && !bare.is_empty() && bare.ct_eq(token.current().expose()).into()
         })
     }
 }

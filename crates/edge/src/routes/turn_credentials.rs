@@ -40,7 +40,7 @@ async fn issue(State(services): State<Services>, subject: Option<Extension<Subje
     let issued = turn.credentials(&user, time::now()).ok_or(Problem::new(
         StatusCode::SERVICE_UNAVAILABLE,
         "unavailable",
-        "no TURN server has a public address now: see RELAY_TURN_PUBLIC_IP",
+        "TURN has no public address or no secret now: see RELAY_TURN_PUBLIC_IP and RELAY_TURN_SECRET_FILE",
     ))?;
     let server = json!({"urls": issued.uris, "username": issued.username, "credential": issued.password});
     let configuration = errors::json(StatusCode::OK, &json!({"iceServers": [server], "ttl": issued.ttl}));

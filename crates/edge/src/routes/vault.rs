@@ -14,6 +14,7 @@ use http::{HeaderMap, StatusCode};
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
 use super::{Services, websocket};
+use crate::auth::Admitted;
 use crate::client::{ClientInfo, account_of};
 use crate::errors::{self, BodyError};
 use crate::hangup::Hangup;
@@ -116,10 +117,11 @@ async fn within_budget<F: Future<Output = HttpResponse>>(account: Account, make:
 
 async fn poll(State(services): State<Services>, request: Request) -> Result<Response, BodyError> {
     let hangup = request.extensions().get::<Hangup>().cloned();
+    let key = services.auth.as_ref().zip(request.extensions().get::<Admitted>().map(|admitted| admitted.signer));
     let JsonBody(body) = JsonBody::from_request(request, &services).await?;
-    Ok(vault_response(
-        services.vault.post_poll(body.as_bytes(), || hangup.as_ref().is_some_and(Hangup::has_happened)).await,
-    ))
+    let must_end =
+        || hangup.as_ref().is_some_and(Hangup::has_happened) || key.is_some_and(|(auth, key)| auth.has_withdrawn(key));
+    Ok(vault_response(services.vault.post_poll(body.as_bytes(), must_end).await))
 }
 
 async fn respond(State(services): State<Services>, JsonBody(body): JsonBody) -> Response {

@@ -101,7 +101,7 @@ pub struct Dropped {
 pub struct Reloads {
     /// The kind of file, such as a certificate or a token.
     pub files: &'static str,
-    /// `taken`, or `broken` if the files could not be used and the old contents stay in force.
+    /// `taken`, or `broken` if the files are invalid.
     pub outcome: &'static str,
 }
 

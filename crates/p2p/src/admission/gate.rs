@@ -1,9 +1,9 @@
 //! Applies passes to connections. Each connection that needs one has a task, which looks it up when the peer connects,
-//! when a new one is announced, and when it expires.
+//! when a new one is announced, when it expires, and when its key is withdrawn.
 
 use std::num::NonZeroU32;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
@@ -19,10 +19,12 @@ use waystation_cluster::proto::SharedRecord;
 use waystation_cluster::replicated_records::SharedKind;
 use waystation_config::{Config, Service};
 use waystation_domain::address::AddressKey;
+use waystation_domain::clock::Millis;
 use waystation_platform::time;
 use waystation_security::admission::{self, Admission};
 use waystation_security::limiter::{AddressLimiter, DigestKey};
 use waystation_security::quota::{Permit, Quota};
+use waystation_security::signer::{IsWithdrawn, Signer};
 
 /// How long a stream waits for an announcement, and then again for a look-up. Stock peers reserve as soon as they
 /// start, which may be a moment before the application has posted their id.
@@ -45,6 +47,7 @@ const TOTAL_LOOKUPS: NonZeroU32 = NonZeroU32::new(6000).unwrap();
 pub struct Gate {
     /// Whether `RELAY_AUTH_SERVICES` lists libp2p. If not, only mailbox streams ask for a pass.
     pub(crate) is_required: bool,
+    is_withdrawn: OnceLock<IsWithdrawn>,
     address_lookups: AddressLimiter,
     total_lookups: AddressLimiter,
     subjects: Quota<DigestKey>,
@@ -73,6 +76,7 @@ impl Gate {
         });
         let this = Self {
             is_required: config.auth.as_ref().is_some_and(|auth| auth.services.has(Service::P2p)),
+            is_withdrawn: OnceLock::new(),
             address_lookups: AddressLimiter::per_minute(ADDRESS_LOOKUPS, config.limits.tracked_addresses),
             total_lookups: AddressLimiter::per_minute(TOTAL_LOOKUPS, 1),
             subjects: Quota::default(),
@@ -89,6 +93,30 @@ impl Gate {
     pub(crate) fn reconfigure(&self, config: &Config) {
         let most = config.auth.as_ref().map_or(0, |auth| auth.subject_max_connections);
         self.subject_connections.store(most, Ordering::Relaxed);
+    }
+
+    /// Makes passes end with their keys from now on.
+    pub fn use_keys(&self, is_withdrawn: IsWithdrawn) {
+        self.is_withdrawn.get_or_init(|| is_withdrawn);
+        self.review_keys();
+    }
+
+    /// Looks up anew the passes of connected peers that depend on a withdrawn key.
+    pub fn review_keys(&self) {
+        for open in self.connections.all() {
+            let held = open.connection.standing.get().and_then(|standing| standing.current.borrow().ok());
+            if held.is_some_and(|held| self.has_lost_key(&held)) {
+                open.connection.review_admission();
+            }
+        }
+    }
+
+    fn is_withdrawn(&self, signer: Signer, posted: Millis) -> bool {
+        self.is_withdrawn.get().is_some_and(|is_withdrawn| is_withdrawn(signer, posted))
+    }
+
+    fn has_lost_key(&self, held: &Admitted) -> bool {
+        held.signers.iter().any(|signer| self.is_withdrawn(*signer, held.posted))
     }
 
     /// Returns the peer's admission to `service`, for which it waits up to two seconds.
@@ -177,6 +205,7 @@ impl Gate {
         let lookup = timeout(LOOKUP_TIMEOUT, self.look_up(connection, held, is_doubted));
         let (found, is_certain) = lookup.await.ok().flatten().unwrap_or_default();
         let kept = held.filter(|held| !is_certain && time::now().since(held.until) < MAX_OVERSTAY);
+        let kept = kept.filter(|held| !self.has_lost_key(held));
         let admitted =
             kept.or(found).ok_or(if is_certain { NotAdmitted::Missing } else { NotAdmitted::Unavailable })?;
         if self.context.cluster.blocklist().has(admitted.subject) { Err(NotAdmitted::Blocked) } else { Ok(admitted) }
@@ -192,8 +221,10 @@ impl Gate {
     ) -> Option<(Option<Admitted>, bool)> {
         let (records, id) = (&self.context.cluster.records, connection.peer.to_base58());
         let read = |record: Option<SharedRecord>| {
-            let (pass, now) = (Pass::decode(&record?)?, time::now());
-            Some(Admitted { subject: pass.subject, services: pass.services(now), until: pass.next_expiry(now)? })
+            let (record, now) = (record?, time::now());
+            let pass = Pass::decode(&record, |signer, posted| self.is_withdrawn(signer, posted))?;
+            let (Pass { subject, signers, .. }, posted) = (pass, Millis(record.version));
+            Some(Admitted { subject, services: pass.services(now), until: pass.next_expiry(now)?, signers, posted })
         };
         let had = |service: &Service| held.is_some_and(|held| held.services.has(*service));
         let suffices = |found: Admitted| Service::ALL.into_iter().filter(had).all(|of| found.services.has(of));

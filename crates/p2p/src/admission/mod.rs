@@ -9,4 +9,4 @@ mod passes;
 
 pub use gate::Gate;
 pub use pass::is_signed_by;
-pub use passes::{PassRefusal, Passes};
+pub use passes::{PassRefusal, Passes, Poster};

@@ -11,6 +11,7 @@ use waystation_cluster::replicated_records::SharedKind;
 use waystation_config::{Service, ServiceSet};
 use waystation_domain::clock::Millis;
 use waystation_security::limiter::DigestKey;
+use waystation_security::signer::Signer;
 
 /// Precedes the token that a peer signs, so that the signature is good for nothing else.
 const SIGNED_PREFIX: &str = "waystation-peer:";
@@ -21,23 +22,41 @@ pub struct Pass {
     pub subject: DigestKey,
     /// The expiry for each of [`Service::ALL`], so that a token for one service does not prolong another.
     pub until: [Millis; Service::ALL.len()],
+    /// The key of the token for each service. These follow the expiries in a record, and release 0.5.0 writes none.
+    pub signers: [Signer; Service::ALL.len()],
 }
 
 impl Pass {
-    pub fn decode(record: &SharedRecord) -> Option<Self> {
+    /// Reads a pass, without the services whose key has been withdrawn.
+    pub fn decode(record: &SharedRecord, is_withdrawn: impl Fn(Signer, Millis) -> bool) -> Option<Self> {
         let mut value = &record.value[..];
-        let until = Service::ALL.map(|_| Millis(value.try_get_u64().unwrap_or_default()));
-        Some(Self { subject: DigestKey::from_hex(&record.tag)?, until })
+        let mut until = Service::ALL.map(|_| Millis(value.try_get_u64().unwrap_or_default()));
+        let mut signers = Service::ALL.map(|_| Signer(value.try_get_u64().unwrap_or_default()));
+        for (until, signer) in until.iter_mut().zip(&mut signers) {
+            if is_withdrawn(*signer, Millis(record.version)) {
+                (*until, *signer) = (Millis(0), Signer::UNKNOWN);
+            }
+        }
+        Some(Self { subject: DigestKey::from_hex(&record.tag)?, until, signers })
+    }
+
+    /// Allows a service until `expires`. Only a token of another key can shorten the pass: it replaces the former one,
+    /// so that the peer stays when that key is withdrawn, and gains nothing from it.
+    pub fn allow(&mut self, service: Service, expires: Millis, signer: Signer) {
+        let (until, former) = (&mut self.until[service as usize], &mut self.signers[service as usize]);
+        *until = if *former == signer { expires.max(*until) } else { expires };
+        *former = signer;
     }
 
     /// Returns the record that replaces `known`. It lasts at least as long, or a stale copy would win in the end.
     pub fn encode(&self, peer: &PeerId, known: Option<&SharedRecord>, now: Millis) -> SharedRecord {
         let (version, expires) = known.map_or((0, 0), |known| (known.version, known.expires_ms));
+        let numbers = self.until.map(|until| until.0).into_iter().chain(self.signers.map(|signer| signer.0));
         SharedRecord {
             kind: SharedKind::PeerPass.into(),
             id: peer.to_base58(),
             tag: hex_of(self.subject),
-            value: self.until.iter().flat_map(|until| until.0.to_be_bytes()).collect(),
+            value: numbers.flat_map(u64::to_be_bytes).collect(),
             version: now.0.max(version.saturating_add(1)),
             expires_ms: self.until.iter().fold(expires, |latest, until| latest.max(until.0)),
         }
@@ -60,4 +79,25 @@ pub fn is_signed_by(peer: &PeerId, key: Option<&[u8]>, token: &str, signature: &
     let message = format!("{SIGNED_PREFIX}{token}");
     PublicKey::try_decode_protobuf(key.unwrap_or(peer.as_ref().digest()))
         .is_ok_and(|key| key.to_peer_id() == *peer && key.verify(message.as_bytes(), signature))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_service_ends_with_the_key_of_its_latest_token() {
+        let (old, new, peer) = (Signer(1), Signer(2), PeerId::random());
+        let mut pass = Pass { subject: DigestKey([1; 16]), until: Default::default(), signers: Default::default() };
+        Service::ALL.into_iter().for_each(|service| pass.allow(service, Millis(900), old));
+        pass.allow(Service::Mailbox, Millis(100), new);
+        pass.allow(Service::Mailbox, Millis(50), new);
+        let mut record = pass.encode(&peer, None, Millis(1));
+        let left = Pass::decode(&record, |signer, _| signer == old).unwrap();
+        assert_eq!(left.services(Millis(1)), ServiceSet::of(|service| service == Service::Mailbox));
+        assert_eq!(left.next_expiry(Millis(1)), Some(Millis(100)));
+        // Release 0.5.0 reads and writes only this part.
+        record.value.truncate(8 * Service::ALL.len());
+        assert_eq!(Pass::decode(&record, |signer, _| signer == old).unwrap().until, pass.until);
+    }
 }

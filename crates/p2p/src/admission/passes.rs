@@ -17,6 +17,7 @@ use waystation_observe::refusals;
 use waystation_platform::time;
 use waystation_runtime::supervisor::Supervisor;
 use waystation_security::limiter::DigestKey;
+use waystation_security::signer::{IsWithdrawn, Signer};
 use waystation_store::StoreError;
 
 /// Most passes for each connection that a subject, and a node, may have. A browser has a new id on each visit.
@@ -45,9 +46,22 @@ impl From<StoreError> for PassRefusal {
     }
 }
 
+/// What a valid token says of the user who has posted it.
+pub struct Poster {
+    /// The digest of the user.
+    pub subject: DigestKey,
+    /// The services for which the token is good.
+    pub services: ServiceSet,
+    /// The token's expiry.
+    pub expires: Millis,
+    /// The token's key.
+    pub signer: Signer,
+}
+
 /// Writes the records that admit peers. A node has this even if it serves no peers itself.
 pub struct Passes {
     records: ReplicatedRecords,
+    is_withdrawn: IsWithdrawn,
     /// This node's share of the cluster's passes at the last count, plus those that it has issued since.
     count: AtomicUsize,
     max_count: usize,
@@ -59,16 +73,21 @@ pub struct Passes {
 impl Passes {
     /// Starts the task that counts the passes.
     #[must_use]
-    pub fn start(config: &Config, records: ReplicatedRecords, supervisor: &Supervisor) -> Arc<Self> {
+    pub fn start(
+        config: &Config,
+        records: ReplicatedRecords,
+        is_withdrawn: IsWithdrawn,
+        supervisor: &Supervisor,
+    ) -> Arc<Self> {
         let max_count = config.p2p.max_connections.saturating_mul(PER_NODE_CONNECTION);
         let (count, peer_locks, subject_locks, hasher) = Default::default();
-        let this = Arc::new(Self { records, count, max_count, peer_locks, subject_locks, hasher });
+        let this = Arc::new(Self { records, is_withdrawn, count, max_count, peer_locks, subject_locks, hasher });
         supervisor.spawn_until_stopped("count of admitted peers", this.clone().keep_count());
         this
     }
 
-    /// Admits `peer` to `services` until `expires`, or for a year, and returns that time. It never shortens a
-    /// pass, and replaces that of another subject only if the peer has signed the request.
+    /// Admits `peer` to `services` until `expires`, or for a year, and returns that time. It replaces the pass
+    /// of another subject only if the peer has signed the request.
     ///
     /// # Errors
     /// [`PassRefusal`].
@@ -76,9 +95,7 @@ impl Passes {
         &self,
         peer: PeerId,
         is_signed: bool,
-        subject: DigestKey,
-        services: ServiceSet,
-        expires: Millis,
+        Poster { subject, services, expires, signer }: Poster,
         subject_connections: usize,
     ) -> Result<Millis, PassRefusal> {
         let id = peer.to_base58();
@@ -88,7 +105,7 @@ impl Passes {
             self.peer_locks[self.hasher.hash_one(peer) as usize % LOCKS].lock().await,
         );
         let (known, now) = (self.records.fetch_here(SharedKind::PeerPass, &id).await?, time::now());
-        let own = match known.as_ref().and_then(Pass::decode) {
+        let own = match known.as_ref().and_then(|known| Pass::decode(known, &*self.is_withdrawn)) {
             Some(pass) if pass.subject == subject => Some(pass),
             _ if is_signed => None,
             Some(pass) if pass.next_expiry(now).is_some() => return Err(PassRefusal::Taken),
@@ -96,9 +113,9 @@ impl Passes {
             _ => return Err(PassRefusal::Unavailable),
         };
         let expires = expires.min(now.plus(MAX_LIFETIME));
-        let mut pass = own.unwrap_or(Pass { subject, until: Default::default() });
+        let mut pass = own.unwrap_or(Pass { subject, until: Default::default(), signers: Default::default() });
         for service in Service::ALL.into_iter().filter(|service| services.has(*service)) {
-            pass.until[service as usize] = pass.until[service as usize].max(expires);
+            pass.allow(service, expires, signer);
         }
         let record = pass.encode(&peer, known.as_ref(), now);
         if own.is_none() {

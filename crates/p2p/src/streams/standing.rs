@@ -6,6 +6,7 @@ use waystation_config::{Service, ServiceSet};
 use waystation_domain::clock::Millis;
 use waystation_observe::refusals;
 use waystation_security::limiter::DigestKey;
+use waystation_security::signer::Signer;
 
 refusals! {
     /// Why a peer may not use a service.
@@ -26,6 +27,10 @@ pub struct Admitted {
     pub services: ServiceSet,
     /// When the first of them expires.
     pub until: Millis,
+    /// The key of the token for each of [`Service::ALL`].
+    pub signers: [Signer; Service::ALL.len()],
+    /// When the last of these tokens was posted.
+    pub posted: Millis,
 }
 
 /// The admission of one connection.

@@ -63,13 +63,12 @@ fn all_clients_of_a_fixed_user_share_its_quota() {
 }
 
 #[test]
-fn a_removed_user_keeps_its_call_and_makes_no_other() {
+fn a_removed_user_makes_no_other_call() {
     let (mut node, file) = node_with("RELAY_TURN_USERS_FILE", "alice:rabbit");
     let alice = user("alice", "rabbit", 1);
     node.allocate(&alice);
     std::fs::write(&file, "bob:builder").unwrap();
     assert_eq!(node.shared.settings.config.users.as_ref().unwrap().check(), Check::Changed);
-    assert_eq!(node.ask(&alice, REFRESH, &[]).error(), None);
     assert_eq!(error_of_allocate(&mut node, &user("alice", "rabbit", 2)), Some(401));
     node.allocate(&user("bob", "builder", 3));
 }
@@ -85,7 +84,7 @@ fn a_secondary_secret_is_accepted_until_its_file_is_empty() {
     assert!(node.shared.metrics.prometheus().contains(r#"secondary_secret_uses_total{secret="turn"} 1"#));
     std::fs::write(&file, "\n").unwrap();
     let secret = node.shared.settings.config.secondary_secret.as_ref().unwrap();
-    assert_eq!(secret.file().unwrap().check(), Check::Changed);
+    assert_eq!([(); 2].map(|()| secret.file().unwrap().check()), [Check::Unchanged, Check::Changed]);
     for secret in [SECOND, ""] {
         assert_eq!(error_of_allocate(&mut node, &signed_with(secret, 3)), Some(401), "{secret:?}");
     }

@@ -7,6 +7,7 @@ use serde_json::json;
 
 use super::*;
 use crate::auth::policy::Policy;
+use crate::auth::signers::Signers;
 use waystation_config::Config;
 use waystation_security::limiter::KeyedLimiter;
 use waystation_security::quota::Quota;
@@ -29,6 +30,7 @@ async fn expired() -> Guarded {
         services: config.services,
         policy: Policy::new(&config),
         key_servers: vec![None],
+        signers: Signers::new(&Policy::new(&config), &[None]),
         requests: KeyedLimiter::per_minute(config.subject_rate, 10),
         messages: Arc::new(KeyedLimiter::per_minute(config.subject_message_rate, 10)),
         connections: Quota::default(),

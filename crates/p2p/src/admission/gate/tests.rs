@@ -8,11 +8,11 @@ use super::*;
 use crate::context::tests::context;
 use waystation_cluster::Cluster;
 use waystation_config::ServiceSet;
-use waystation_domain::clock::Millis;
 use waystation_store::testing::Hooks;
 use waystation_store::{MemoryRecords, Records};
 
 const SUBJECT: DigestKey = DigestKey([1; 16]);
+const SIGNERS: [Signer; 4] = [Signer(1); 4];
 
 /// A store whose look-ups never end.
 struct Silent;
@@ -41,19 +41,23 @@ fn connection(host: u8) -> Arc<Connection> {
 
 /// Stores a pass without announcing it.
 async fn store_pass(gate: &Gate, connection: &Connection) {
-    let pass = Pass { subject: SUBJECT, until: [time::now().plus(Duration::from_hours(1)); 4] };
+    let pass = Pass { subject: SUBJECT, until: [time::now().plus(Duration::from_hours(1)); 4], signers: SIGNERS };
     gate.context.cluster.records.merge(&pass.encode(&connection.peer, None, time::now())).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
 async fn without_an_answer_a_stranger_is_refused_for_now_and_an_expired_peer_stays_for_a_while() {
     let (silent, answering, peer) = (gate((memory(), Silent)).await, gate(memory()).await, connection(1));
-    let held = |until| Some(Admitted { subject: SUBJECT, services: ServiceSet::of(|_| true), until });
+    let services = ServiceSet::of(|_| true);
+    let held = |until| Some(Admitted { subject: SUBJECT, services, until, signers: SIGNERS, posted: Millis(0) });
     assert_eq!(silent.admit(&peer, Service::P2p).await.err(), Some(NotAdmitted::Unavailable));
     assert_eq!(silent.decide(&peer, held(time::now()), false).await.err(), None);
     let long_ago = Millis(time::now().0 - MAX_OVERSTAY.as_secs() * 1000);
     assert_eq!(silent.decide(&peer, held(long_ago), false).await.err(), Some(NotAdmitted::Unavailable));
     assert_eq!(answering.decide(&peer, held(time::now()), false).await.err(), Some(NotAdmitted::Missing));
+    silent.use_keys(Arc::new(|_, _| true));
+    let withdrawn = silent.decide(&peer, held(time::now()), false).await;
+    assert_eq!(withdrawn.err(), Some(NotAdmitted::Unavailable), "a peer does not outstay its key");
 }
 
 #[tokio::test(start_paused = true)]

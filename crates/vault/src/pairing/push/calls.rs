@@ -27,7 +27,7 @@ const MAX_ANSWER_BYTES: usize = 64 * 1024;
 /// A client of one push service.
 pub(super) struct PushClient {
     client: OutboundClient,
-    authorization: Option<HeaderValue>,
+    access_token: Option<Secret>,
     /// The longest pause before the second attempt; it doubles before each further one.
     retry_delay: Duration,
 }
@@ -53,14 +53,16 @@ impl PushClient {
     /// # Errors
     /// If the TLS library rejects its configuration, which no setting of the operator can cause.
     pub(super) fn new(service: &PushService) -> Result<Self, rustls::Error> {
-        let bearer = |token: &Secret| {
-            let mut value = HeaderValue::from_bytes(&[b"Bearer ", token.expose()].concat()).ok()?;
-            value.set_sensitive(true);
-            Some(value)
-        };
         let client = service.outbound.client(PUSH_TIMEOUT)?;
-        let authorization = service.access_token.as_ref().and_then(bearer);
-        Ok(Self { client, authorization, retry_delay: service.delays.retry })
+        Ok(Self { client, access_token: service.access_token.clone(), retry_delay: service.delays.retry })
+    }
+
+    /// The header with the access token that is in force now.
+    fn authorization(&self) -> Option<HeaderValue> {
+        let token = self.access_token.as_ref().map(Secret::current).filter(|token| !token.expose().is_empty())?;
+        let mut value = HeaderValue::from_bytes(&[b"Bearer ", token.expose()].concat()).ok()?;
+        value.set_sensitive(true);
+        Some(value)
     }
 
     /// Posts the result of `body`, which is called for each attempt, and returns the response body.
@@ -89,7 +91,7 @@ impl PushClient {
         let mut request = Request::post(url)
             .header(header::CONTENT_TYPE, "application/json")
             .header(header::ACCEPT, "application/json");
-        if let Some(authorization) = &self.authorization {
+        if let Some(authorization) = self.authorization() {
             request = request.header(header::AUTHORIZATION, authorization);
         }
         let request = request.body(Full::new(body)).map_err(|error| OutboundError::new("unbuildable", &error))?;
