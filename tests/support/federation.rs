@@ -18,6 +18,10 @@ pub const FIRST_CALLER: Caller = Caller(1);
 /// Has a cluster call no other one.
 pub const NO_PEERS: (&str, &str) = ("RELAY_FEDERATION_PEERS", "");
 
+/// Has a cluster serve those that it does not list, and only those that it lists.
+pub const ANY_CALLER: (&str, &str) = ("RELAY_FEDERATION_CALLERS", "*");
+pub const ONLY_LISTED: (&str, &str) = (ANY_CALLER.0, "");
+
 /// Lets a cluster bind names although it has heard none of the clusters that it lists.
 pub const NO_CATCH_UP: (&str, &str) = ("RELAY_FEDERATION_CATCH_UP", "false");
 
@@ -93,18 +97,21 @@ async fn start_cluster(
     let others = urls.iter().enumerate().filter(|(other, _)| *other != number);
     let others: Vec<_> = others.map(|(_, url)| url.as_str()).collect();
     let (region, others) = (format!("region-{number}"), others.join(","));
-    let settings_at = |address| [&federation_settings(&region, address, &others), settings].concat();
+    let callers = if settings.contains(&NO_PEERS) { ANY_CALLER } else { ONLY_LISTED };
+    let settings_at = |address| [&federation_settings(&region, address, &others), &[callers][..], settings].concat();
     let first = TestNode::start(&settings_at(address)).await;
     first.joined_by(size - 1, &settings_at("127.0.0.1:0")).await
 }
 
-/// Settings of a node in `region` that other clusters call at `address`, and that calls `clusters`.
+/// Settings of a node in `region` that other clusters call at `address`, and that calls `clusters`. It serves
+/// any caller, because many tests link clusters in one direction only.
 pub fn federation_settings<'a>(region: &'a str, address: &'a str, clusters: &'a str) -> Vec<(&'static str, &'a str)> {
     vec![
         ("RELAY_FEDERATION_ENABLED", "true"),
         ("RELAY_REGION", region),
         ("RELAY_FEDERATION_ADDR", address),
         ("RELAY_FEDERATION_PEERS", clusters),
+        ANY_CALLER,
         ("RELAY_FEDERATION_CAPACITY_INTERVAL", "1"),
     ]
 }

@@ -21,7 +21,8 @@ pub struct FederationConfig {
     pub enabled: bool,
     /// The federated clusters to which this node opens links.
     pub peers: Vec<PeerUrl>,
-    /// The names or keys of certificates that are served although their cluster is not in `peers`; `*` means all.
+    /// The callers that are served although their cluster is not in `peers`: the names or keys of certificates, or
+    /// regions if there are no certificates. `*` means all.
     pub callers: Vec<String>,
     /// The node's name towards other clusters; `None`: the node generates one and keeps it in the data folder.
     pub relay_id: Option<NodeId>,

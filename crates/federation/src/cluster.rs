@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
+use super::callers::Mark;
 use super::connection::{Address, Route};
 use super::identity::Names;
 use super::progress::{Progress, TIMEOUTS_PER_ANSWER};
@@ -25,7 +26,6 @@ use waystation_domain::clock::Millis;
 use waystation_domain::offload::StorageCapacity;
 use waystation_observe::metrics::{ClusterLabel, Metrics};
 use waystation_platform::time;
-use waystation_security::relay_certificate::KeyDigest;
 
 /// How long a cluster still counts as serving after its link has ended: another of its nodes may answer at once.
 const RECONNECT_GRACE: Duration = Duration::from_secs(5);
@@ -36,8 +36,8 @@ pub struct FederatedCluster {
     pub url: PeerUrl,
     /// How the URL is reached, once one route has worked.
     pub route: OnceLock<Route>,
-    /// The keys for which nodes at this URL have vouched, the latest first.
-    pub keys: Mutex<Vec<KeyDigest>>,
+    /// Those for whom nodes at this URL have vouched, the latest first.
+    pub marks: Mutex<Vec<Mark>>,
     /// Notified when a URL that was set aside or is down should be called again.
     pub needed: Notify,
     /// Cancelled to end the link for good.
@@ -114,7 +114,7 @@ impl FederatedCluster {
             name,
             url,
             route: OnceLock::new(),
-            keys: Mutex::default(),
+            marks: Mutex::default(),
             needed: Notify::new(),
             ending: CancellationToken::new(),
             ended: CancellationToken::new(),
@@ -375,11 +375,11 @@ mod tests {
     }
 
     #[test]
-    fn only_the_latest_keys_of_a_cluster_are_remembered() {
-        let (cluster, key) = (cluster(), |number: u16| number.to_be_bytes().repeat(16));
-        (0..1100).for_each(|number| cluster.learn_keys(&key(number)));
-        let keys = cluster.keys.lock();
-        assert_eq!((keys.len(), keys[0].0.to_vec()), (1024, key(1099)));
+    fn only_the_latest_marks_of_a_cluster_are_remembered() {
+        let cluster = cluster();
+        cluster.remember((0..1100).map(Mark::Member));
+        let marks = cluster.marks.lock();
+        assert_eq!((marks.len(), &marks[0]), (1024, &Mark::Member(1099)));
     }
 
     #[tokio::test]

@@ -149,12 +149,12 @@ async fn open(inner: &Arc<Inner>, entry: &FederatedCluster, route: Route) -> Res
     grpc.ready().await?;
     let calling = grpc.streaming(Request::new(outgoing), LINK, ClusterCodec::<Batch, Batch>::default());
     let answer = time::timeout(timeout, calling).await?;
-    let mut answers = answer.inspect_err(|refusal| entry.learn_keys(refusal.details()))?.into_inner();
+    let mut answers = answer.inspect_err(|refusal| inner.learn_from_refusal(entry, refusal.details()))?.into_inner();
     let first = time::timeout(timeout, answers.message()).await??;
     let hello = first.and_then(|batch| batch.hello).ok_or(CallError::Closed)?;
     let origin = &transport.origin;
     inner.admit(Side::Calling, &hello, &origin.shown, false).await?;
-    entry.learn_keys(&hello.keys);
+    inner.learn_from_hello(entry, &hello);
     let tenant = inner.settings.auth.tenant(origin.address, &origin.shown);
     admission.admit(BATCH_LIMIT, &inner.inbound.reading, &tenant);
     Ok(Dialled { address, hello, queue, answers, transport, tenant })

@@ -14,6 +14,9 @@ use waystation_domain::ids::NodeRun;
 /// Most members in a hello.
 pub const MAX_MEMBERS: usize = 256;
 
+/// Longest identity that is kept of those that other clusters report.
+pub const MAX_IDENTITY_BYTES: usize = 256;
+
 /// The names of a cluster. Their `Display` form is the cluster's *identity*.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Names {
@@ -68,7 +71,8 @@ impl Inner {
     }
 }
 
-fn digest(run: &NodeRun) -> u64 {
+/// The digest by which a node counts as a member.
+pub fn digest(run: &NodeRun) -> u64 {
     let hash = Sha256::new().chain_update(run.generation.0.to_be_bytes()).chain_update(run.node.as_str()).finalize();
     hash.iter().take(8).fold(0, |digest, byte| (digest << 8) | u64::from(*byte))
 }

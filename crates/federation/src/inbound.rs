@@ -1,6 +1,6 @@
 //! Links from nodes of other clusters, and the quotas of each tenant.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -118,11 +118,6 @@ impl Inbound {
             link.requests.lock().pop();
             link.reply(ask, body);
         }
-    }
-
-    /// The clusters that have links to this node.
-    pub fn caller_names(&self) -> BTreeSet<Names> {
-        self.links.lock().values().map(|link| link.names.clone()).collect()
     }
 
     /// Whether there are no links.

@@ -15,14 +15,14 @@
 //! | `client` | implements the services' API to other clusters |
 //! | **calls from other clusters** | |
 //! | `server` | the gRPC server that nodes of other clusters call |
-//! | `callers` | which certificates belong to listed clusters |
+//! | `callers` | which callers belong to listed clusters |
 //! | `inbound` | links from other clusters, and the quotas of each tenant |
 //! | `requests` | handles the frames of callers |
 //! | `offload` | stores the blobs of callers |
 //! | `drain` | notifies callers when this node leaves service |
 //! | **both** | |
 //! | `frames` | which frames may cross between clusters |
-//! | `problems` | finds links that are down, refused, missing, or listed on one side |
+//! | `problems` | finds links that are down, refused or missing |
 //! | `queue` | the queue of outgoing frames |
 //! | `lanes`, `reassembly` | send large frames in pieces, and reassemble them |
 //! | `transport`, `progress` | the byte stream of a connection, and timeouts that measure its progress |
@@ -81,7 +81,7 @@ use tokio::time::Instant;
 use waystation_cluster::Cluster;
 use waystation_cluster::federation_api::ClusterName;
 use waystation_cluster::view::Member;
-use waystation_config::FederationConfig;
+use waystation_config::{FederationConfig, Secret};
 use waystation_domain::ids::{ClusterId, NodeId, Region};
 use waystation_domain::limits::MAX_PUBLIC_URL_BYTES;
 use waystation_domain::previous_release::FEDERATION_REVISION;
@@ -225,6 +225,7 @@ impl Federation {
     pub fn open(&self) {
         let Some(port) = self.inner.port.lock().take() else { return };
         let listener = port.listen(BACKLOG);
+        self.inner.entries().iter().for_each(|cluster| cluster.needed.notify_one());
         // Another process may have bound the port as well, and be the first to listen.
         let listener = listener.map_err(|error| io::Error::other(format!("RELAY_FEDERATION_ADDR: {error}")));
         let inner = self.inner.clone();
@@ -235,6 +236,11 @@ impl Federation {
 }
 
 impl Inner {
+    /// Whether this node has yet to join its cluster: see [`Federation::open`].
+    fn is_joining(&self) -> bool {
+        self.port.lock().is_some()
+    }
+
     /// The message in which this node introduces itself.
     fn hello(&self) -> Hello {
         let settings = &self.settings;
@@ -247,6 +253,7 @@ impl Inner {
             public_url: settings.config.public_url.clone().unwrap_or_default(),
             revision: FEDERATION_REVISION,
             instance: settings.instance.clone(),
+            members: vec![identity::digest(&self.cluster.me)],
             ..Hello::default()
         }
     }
@@ -273,6 +280,7 @@ impl Inner {
         beside_link: bool,
     ) -> Result<NodeId, Rejected> {
         let admitted = match self.check_hello(hello) {
+            Ok(_) if self.has_withdrawn_secret(shown) => Err(withdrawn()),
             Ok(relay) => {
                 let checked = self.settings.auth.check(side, &relay, shown, &self.first_keys, beside_link).await;
                 checked.map(|()| relay)
@@ -334,9 +342,24 @@ impl Inner {
         std::future::pending().await
     }
 
-    /// Returns once the other side's certificate is no longer valid, which is counted and logged as a refusal.
+    /// Whether the other side has only the secondary secret, and that has been emptied or deleted since the start. Any
+    /// other change of its file is a step of a rotation, which takes effect with the restart that follows.
+    fn has_withdrawn_secret(&self, shown: &PresentedCertificates) -> bool {
+        let secondary = self.settings.config.secondary_secret.as_ref();
+        secondary.is_some_and(|secret| secret.current().expose().is_empty())
+            && self.settings.auth.is_by_secondary(shown)
+    }
+
+    /// Returns once the other side's certificate or secret is no longer valid, which is counted and logged as a
+    /// refusal.
     async fn invalidated(&self, side: Side, shown: &PresentedCertificates) -> Rejected {
-        let rejected = self.settings.auth.invalidated(side, shown).await;
+        let rejected = match self.settings.config.secondary_secret.as_ref().and_then(Secret::file) {
+            Some(file) => {
+                drop(file.changes().wait_for(|()| self.has_withdrawn_secret(shown)).await);
+                withdrawn()
+            }
+            None => self.settings.auth.invalidated(side, shown).await,
+        };
         self.refuse(rejected.reason, &rejected.detail);
         rejected
     }
@@ -354,4 +377,8 @@ impl Inner {
     fn may_log(&self, what: &'static str) -> Option<u64> {
         self.log.lock().pass(what, Instant::now())
     }
+}
+
+fn withdrawn() -> Rejected {
+    Rejected::new("lapsed", "it uses the secondary federation secret, which has been withdrawn")
 }

@@ -11,9 +11,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use super::Inner;
+use super::callers::Call;
 use super::progress::{Progress, TRANSFER_LIMIT};
 use super::proto::OffloadPart;
-use super::transport::TransportInfo;
 use waystation_cluster::proto::{MailMoveOutcome, MailMoved, MailMoving};
 use waystation_cluster::quota::Permit;
 
@@ -39,7 +39,8 @@ pub type Answers = ReceiverStream<Result<MailMoved, Status>>;
 pub fn answer(
     inner: &Arc<Inner>,
     permit: Permit,
-    TransportInfo { origin, progress, .. }: TransportInfo,
+    call: Call,
+    progress: Progress,
     parts: Streaming<OffloadPart>,
 ) -> Answers {
     let (sender, receiver) = mpsc::channel(MAX_WAITING_ANSWERS);
@@ -49,7 +50,7 @@ pub fn answer(
             tokio::select! {
                 read = read(&inner, parts, &progress, &sender) => read,
                 never = show_progress(&progress, &sender) => match never {},
-                rejected = inner.dismissed(&origin.shown) => Err(Status::permission_denied(rejected.detail)),
+                rejected = inner.dismissed(&call) => Err(Status::permission_denied(rejected.detail)),
             }
         };
         if let Some(Err(status)) = stop.run_until_cancelled(read).await {

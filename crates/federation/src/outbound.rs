@@ -33,6 +33,9 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duration::fro
 /// A link counts as stable after the longest wait between two attempts.
 const STABLE_UPTIME: Duration = BACKOFF.1;
 
+/// How long two clusters may take to vouch for their nodes. A refusal as unlisted is no failure until then.
+const MEETING_TIME: Duration = Duration::from_secs(3);
+
 /// Longest error text that is kept, in bytes.
 const MAX_ERROR_BYTES: usize = 512;
 
@@ -50,7 +53,11 @@ pub async fn run(inner: Arc<Inner>, cluster: Arc<FederatedCluster>) {
 async fn keep_link(inner: &Arc<Inner>, cluster: &Arc<FederatedCluster>) -> Infallible {
     let mut retry_pace = RetryPace::new();
     let mut files = inner.settings.auth.changes();
-    let (mut turn, mut was_not_served) = (0_usize, false);
+    let (mut turn, mut was_not_served, mut meeting) = (0_usize, false, None);
+    // Without a key to show, a new node is recognised by the other nodes of its cluster, so it has to find them first.
+    while inner.is_joining() && !inner.has_certificates() {
+        cluster.needed.notified().await;
+    }
     loop {
         let mut since = None;
         files.mark_seen();
@@ -69,7 +76,15 @@ async fn keep_link(inner: &Arc<Inner>, cluster: &Arc<FederatedCluster>) -> Infal
             }
         };
         let retries_soon = retry_pace.ended(since.map(|since| since.elapsed()));
-        if matches!(error, CallError::Draining) {
+        meeting.take_if(|_| since.is_some());
+        // Only the refusal of an unlisted caller has details. Nobody can vouch for a node before it has joined.
+        let is_meeting = matches!(&error, CallError::Refused(status) if !status.details().is_empty())
+            && (inner.is_joining() || meeting.get_or_insert_with(Instant::now).elapsed() < MEETING_TIME);
+        if is_meeting {
+            tracing::debug!(cluster = %cluster.name, "a federated cluster does not know this node yet");
+            sleep(BACKOFF.0).await;
+            continue;
+        } else if matches!(error, CallError::Draining) {
             tracing::info!(cluster = %cluster.name, "the linked node of a federated cluster is draining; reconnecting");
             // Another node of the cluster answers at once, if there is one.
             if retries_soon {

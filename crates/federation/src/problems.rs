@@ -1,19 +1,17 @@
 //! Detects the problems of federation: listed clusters that have no link, key bindings in conflict, and clusters that
-//! this node does not list although they call it or a listed cluster calls them.
+//! this node does not list although a listed cluster calls them.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
-use super::identity::Names;
+use super::identity::MAX_IDENTITY_BYTES;
 use super::{ClusterStatus, Federation, Inner};
 use waystation_cluster::federation_api::ClusterName;
 use waystation_domain::principal::Principal;
 use waystation_observe::problems::{Kind, Problem};
 
-/// Most missing links that are reported, and the longest identity in such a report. Other clusters supply this data, so
-/// it must be bounded.
+/// Most missing links that are reported. Other clusters supply this data, so it must be bounded.
 const MAX_MISSING: usize = 16;
-const MAX_IDENTITY_BYTES: usize = 256;
 
 impl Federation {
     /// Raises and clears the problems of this node's links to and from other clusters.
@@ -27,19 +25,6 @@ impl Federation {
             (url, detail)
         });
         problems.replace(Kind::FederationDown, down);
-        let own_id = inner.settings.cluster.as_str();
-        let callers = inner.inbound.caller_names().into_iter();
-        let one_sided = callers.filter(|caller| !called.iter().any(|cluster| may_be(cluster.names(), caller, own_id)));
-        // Whoever allows callers by name has chosen not to call them.
-        let one_sided = one_sided.filter(|_| inner.settings.config.callers.is_empty());
-        let describe = |Names { id, region, .. }| {
-            let detail = format!(
-                "cluster {id} in region {region} calls this one, which does not call it: clients here get none of its \
-                 blobs and vaults"
-            );
-            (format!("{id}/{region}"), detail)
-        };
-        problems.replace(Kind::FederationOneSided, one_sided.map(describe));
         inner.find_missing_links();
         let conflicts = called.iter().filter_map(|cluster| {
             let (url, count) = (&cluster.name, inner.cluster.copies.count_conflicts(&cluster.name));
@@ -103,11 +88,4 @@ impl Inner {
         }
         Some(missing)
     }
-}
-
-/// Whether the listed cluster `called` may be the caller's cluster. A cluster that has never answered (`None`) matches
-/// any caller. A cluster may span several regions, so regions are compared only if the id is the same as this cluster's
-/// own, and so does not identify the caller.
-fn may_be(called: Option<Names>, caller: &Names, own_id: &str) -> bool {
-    called.is_none_or(|called| called.is_like(caller) || (called.id == caller.id && caller.id != own_id))
 }

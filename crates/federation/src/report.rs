@@ -100,7 +100,7 @@ impl Inner {
             }
         }
         drop(deciding);
-        cluster.learn_keys(&report.keys);
+        self.learn_from_report(cluster, &report);
         cluster.set_report(report);
         self.find_missing_links();
     }

@@ -9,9 +9,10 @@ use futures::future::try_join_all;
 use tonic::{Code, Streaming};
 
 use super::Inner;
+use super::callers::Call;
 use super::frames::{has_short_names, is_copy_request, is_mailbox_request, is_vault_request};
 use super::inbound::InboundLink;
-use super::proto::{Batch, Frame, Hello, Mail, Vault, frame};
+use super::proto::{Batch, Frame, Mail, Vault, frame};
 use super::queue::Queue;
 use super::reassembly::Reassembly;
 use super::transport::TransportInfo;
@@ -30,12 +31,12 @@ pub async fn read(
     inner: Arc<Inner>,
     link: InboundLink,
     queue: Queue,
-    hello: Hello,
+    call: Call,
     TransportInfo { origin, progress, .. }: TransportInfo,
     mut batches: Streaming<Batch>,
 ) {
     let stop = inner.supervisor.token();
-    let caller = link.caller;
+    let (caller, hello) = (link.caller, &call.hello);
     let receive = async {
         let tenant = inner.settings.auth.tenant(origin.address, &origin.shown);
         let mut reassembly = Reassembly::new(&inner, &queue, tenant, progress.clone());
@@ -58,7 +59,7 @@ pub async fn read(
         never = inner.send_reports(&queue) => match never {},
         () = inner.report_capacity(&queue) => {}
         () = inner.disconnect_on_drain(&queue) => {}
-        _ = inner.dismissed(&origin.shown) => {}
+        _ = inner.dismissed(&call) => {}
         () = stop.cancelled() => {}
     }
     drop(link);
@@ -181,6 +182,7 @@ mod tests {
 
     use super::*;
     use crate::drain::tests::federation;
+    use crate::proto::Hello;
     use crate::read_limits::ClusterCodec;
     use waystation_cluster::quota::Tenant;
     use waystation_config::{Config, FederationConfig};
@@ -191,7 +193,7 @@ mod tests {
     /// Serves a caller that sends nothing after its hello, until the link ends or has carried ten reports. Returns
     /// whether it has ended, and the time that has passed.
     async fn serve_silent_caller(hello: Hello) -> (bool, Duration) {
-        let defaults = Config::from_pairs([]).unwrap().federation;
+        let defaults = Config::from_pairs([("RELAY_FEDERATION_CALLERS", "*")]).unwrap().federation;
         let config = FederationConfig { peer_timeout: INTERVAL, capacity_interval: INTERVAL, ..defaults };
         let metrics = Metrics::new();
         let inner = federation(config, &metrics).inner;
@@ -199,9 +201,9 @@ mod tests {
         let link = inner.inbound.register(Tenant::at(Ipv4Addr::LOCALHOST.into()), Default::default(), &queue).unwrap();
         let body = StreamBody::new(stream::pending::<Result<hyper::body::Frame<Bytes>, Status>>());
         let silent = Streaming::new_request(ClusterCodec::<Batch, Batch>::default().decoder(), body, None, None);
-        let begun = Instant::now();
+        let (call, begun) = (Call { hello, shown: Default::default(), is_beside_link: false }, Instant::now());
         tokio::select! {
-            () = read(inner, link, queue, hello, TransportInfo::default(), silent) => (true, begun.elapsed()),
+            () = read(inner, link, queue, call, TransportInfo::default(), silent) => (true, begun.elapsed()),
             count = reports.take(10).count() => (count < 10, begun.elapsed()),
         }
     }

@@ -15,6 +15,7 @@ use tonic::{Request, Response, Status, Streaming};
 use tower::util::MapRequestLayer;
 
 use super::auth::Side;
+use super::callers::Call;
 use super::connection::{CONNECTION_WINDOW, STREAM_WINDOW};
 use super::flow_control::{Window, remote_half};
 use super::identity::Names;
@@ -144,12 +145,13 @@ impl Federation for Service {
         let hello = self.first(&requester, &mut batches).await?.and_then(|batch| batch.hello);
         // The caller may belong to a listed cluster that has just come back, and that has yet to vouch for it.
         inner.called().iter().filter(|cluster| !cluster.is_up()).for_each(|cluster| cluster.needed.notify_one());
-        let (hello, CallingRelay(tenant, _)) = self.admit(hello, &requester, false).await?;
+        let (call, CallingRelay(tenant, _)) = self.admit(hello, &requester, false).await?;
+        let hello = &call.hello;
         // A WebSocket usually comes through a proxy, whose own congestion control then governs the line.
         let spread_pages = requester.transport.is_tunnelled || inner.lacks_bbr.load(Ordering::Relaxed);
         let greeting = Hello { spread_pages, ..inner.link_hello() };
         let greeting = stream::iter([Batch { hello: Some(greeting), frames: Vec::new() }]);
-        if inner.is_own(&hello) {
+        if inner.is_own(hello) {
             return Ok(Response::new(greeting.map(Ok).boxed()));
         }
         if inner.has_left() {
@@ -159,14 +161,14 @@ impl Federation for Service {
         if spread_pages {
             queue.expect_spread_pages();
         }
-        let names = Names::of(&hello);
+        let names = Names::of(hello);
         let link =
             inner.inbound.register(tenant, names, &queue).ok_or_else(|| self.quota_exceeded("links", &tenant))?;
         requester.admission.admit(BATCH_LIMIT, &inner.inbound.reading, &tenant);
         inner.metrics.federation.callers.inc();
         let caller = link.caller.0;
         tracing::info!(caller, relay = hello.relay_id, region = hello.region, "a node of another cluster connected");
-        inner.supervisor.spawn_quiet(requests::read(inner.clone(), link, queue, hello, requester.transport, batches));
+        inner.supervisor.spawn_quiet(requests::read(inner.clone(), link, queue, call, requester.transport, batches));
         Ok(Response::new(greeting.chain(outgoing).map(Ok).boxed()))
     }
 
@@ -199,10 +201,10 @@ impl Federation for Service {
     async fn offload(&self, request: Request<Streaming<OffloadPart>>) -> Result<Response<Self::OffloadStream>, Status> {
         let (requester, mut parts) = Requester::of(request);
         let hello = self.first(&requester, &mut parts).await?.and_then(|part| part.hello);
-        let (_, CallingRelay(tenant, _)) = self.admit(hello, &requester, true).await?;
+        let (call, CallingRelay(tenant, _)) = self.admit(hello, &requester, true).await?;
         let permit = self.permit("offers", &self.inner.inbound.offers, &tenant)?;
         requester.admission.admit(OFFER_LIMIT, &self.inner.inbound.reading, &tenant);
-        Ok(Response::new(offload::answer(&self.inner, permit, requester.transport, parts)))
+        Ok(Response::new(offload::answer(&self.inner, permit, call, requester.transport.progress, parts)))
     }
 
     type CircuitStream = BoxStream<'static, Result<CircuitPart, Status>>;
@@ -210,7 +212,7 @@ impl Federation for Service {
     async fn circuit(&self, request: Request<Streaming<CircuitCall>>) -> Result<Response<Self::CircuitStream>, Status> {
         let (requester, mut calls) = Requester::of(request);
         let CircuitCall { hello, part } = self.first(&requester, &mut calls).await?.unwrap_or_default();
-        let (_, relay @ CallingRelay(tenant, _)) = self.admit(hello, &requester, true).await?;
+        let (call, relay @ CallingRelay(tenant, _)) = self.admit(hello, &requester, true).await?;
         let of_relay = self.relay_circuits.take_one(relay.clone(), RELAY_CIRCUITS);
         let of_relay = of_relay.ok_or_else(|| self.quota_exceeded("circuits", &tenant))?;
         let of_tenant = self.permit("circuits", &self.inner.inbound.circuits, &tenant)?;
@@ -225,7 +227,7 @@ impl Federation for Service {
         let outgoing = window.0.outgoing(parts).map(Ok).boxed();
         let incoming = calls.map(|call| Ok(call?.part.unwrap_or_default()));
         let inner = self.inner.clone();
-        let invalidated = async move { drop(inner.dismissed(&requester.transport.origin.shown).await) };
+        let invalidated = async move { drop(inner.dismissed(&call).await) };
         // Data that is still to be sent after a circuit has ended counts for its caller too, so the response keeps the
         // permit.
         let permit = Arc::new((of_relay, of_tenant));
@@ -244,23 +246,25 @@ impl Service {
         first.map_err(|_| Status::deadline_exceeded("no hello in time"))?
     }
 
-    /// Authenticates the sender; returns its hello, and who it is.
+    /// Authenticates the sender; returns its call, and who it is.
     async fn admit(
         &self,
         hello: Option<Hello>,
         requester: &Requester,
         beside_link: bool,
-    ) -> Result<(Hello, CallingRelay), Status> {
+    ) -> Result<(Call, CallingRelay), Status> {
         let hello = hello.ok_or_else(|| Status::invalid_argument("no hello"))?;
         let origin = &requester.transport.origin;
+        let call = Call { hello, shown: origin.shown.clone(), is_beside_link: beside_link };
+        let hello = &call.hello;
         // This comes first, so that a stranger's key is not trusted on first use. An own node only gets a hello.
-        if self.inner.check_hello(&hello).is_ok() && (beside_link || !self.inner.is_own(&hello)) {
-            self.inner.check_listed(&hello, &origin.shown)?;
+        if self.inner.check_hello(hello).is_ok() && (beside_link || !self.inner.is_own(hello)) {
+            self.inner.check_listed(&call)?;
         }
-        let admitted = self.inner.admit(Side::Called, &hello, &origin.shown, beside_link).await;
+        let admitted = self.inner.admit(Side::Called, hello, &origin.shown, beside_link).await;
         let relay = admitted.map_err(|rejected| Status::permission_denied(rejected.detail))?;
         let tenant = self.inner.settings.auth.tenant(origin.address, &origin.shown);
-        Ok((hello, CallingRelay(tenant, relay)))
+        Ok((call, CallingRelay(tenant, relay)))
     }
 
     fn permit(&self, what: &'static str, permits: &Permits, tenant: &Tenant) -> Result<Permit, Status> {

@@ -3,13 +3,12 @@
 use serde_json::Value;
 use tokio::task::block_in_place;
 use waystation::admin::proto::{ClusterStatusRequest, DrainRequest, Problem};
-use waystation::config::PeerUrl;
 use waystation::observe::problems::Kind;
 use waystation::observe::work::Work;
 
 use crate::support::admin::{admin, printed};
 use crate::support::cluster::{SECRET, kill};
-use crate::support::federation::{FEDERATION_SECRET, NO_PEERS, federation_settings, is_federated, two_clusters};
+use crate::support::federation::{FEDERATION_SECRET, federation_settings};
 use crate::support::metrics::metric_is;
 use crate::support::offload::{NO_REBALANCING, STORAGE};
 use crate::support::postgres::Server;
@@ -211,18 +210,6 @@ async fn both_sides_show_that_their_cluster_secrets_differ() {
     let second = first.join(&other).await;
     assert_eq!(listed(&first, Kind::NodeRefused).await.subject, "seal");
     listed(&second, Kind::NodeAlone).await;
-}
-
-#[tokio::test]
-async fn a_cluster_that_calls_and_is_not_called_is_listed_until_it_is() {
-    let (caller, called) = two_clusters(&[], [&[], &[NO_PEERS]]).await;
-    let problem = listed(&called, Kind::FederationOneSided).await;
-    assert!(problem.subject.ends_with("/region-0") && problem.advice.contains("RELAY_FEDERATION_PEERS"), "{problem:?}");
-    let url = PeerUrl::parse(&format!("http://{}", caller.node().federated.unwrap())).unwrap();
-    called.node().federation.as_ref().unwrap().add(&url).unwrap();
-    is_federated(&called, 1).await;
-    ends(&called, Kind::FederationOneSided).await;
-    ends(&caller, Kind::FederationOneSided).await;
 }
 
 #[tokio::test]

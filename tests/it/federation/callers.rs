@@ -1,4 +1,4 @@
-//! With certificates, only the nodes of listed regions are served.
+//! Only the nodes of listed regions are served, with certificates as with a secret.
 
 use std::net::SocketAddr;
 
@@ -9,11 +9,14 @@ use waystation::federation::proto::{Batch, CircuitCall, Hello, OffloadPart, Pull
 use waystation::observe::problems::Kind;
 
 use crate::support::fake_cluster::{FakeClient, hello_of};
-use crate::support::federation::{NO_CATCH_UP, federation_link_is, federation_settings, is_federated, other_cluster};
+use crate::support::federation::{
+    FEDERATION_SECRET, NO_CATCH_UP, NO_PEERS, ONLY_LISTED, federation_link_is, federation_settings, is_federated,
+    other_cluster,
+};
 use crate::support::problems::listed;
-use crate::support::release::released;
+use crate::support::release::{CURRENT, released};
 use crate::support::tls::{Authority, TlsFiles};
-use crate::support::{Process, TestMailbox, TestNode, as_settings, free_address, id, until};
+use crate::support::{Process, TcpProxy, TestMailbox, TestNode, as_settings, free_address, id, until};
 
 const CALLERS: &str = "RELAY_FEDERATION_CALLERS";
 
@@ -30,7 +33,9 @@ impl Setup {
         let (own, peer) = (own.to_string(), url(peer));
         let mut settings = files.settings("RELAY_FEDERATION_TLS");
         let federation = federation_settings(name.split('-').next().unwrap(), &own, &peer);
-        settings.extend(federation.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())));
+        settings.extend(
+            federation.into_iter().chain([ONLY_LISTED]).map(|(name, value)| (name.to_owned(), value.to_owned())),
+        );
         Self { settings, files }
     }
 
@@ -149,4 +154,109 @@ async fn all_nodes_of_a_released_region_are_served_but_no_namesake() {
     federation_link_is(second.public, &url(a), true).await;
     backlog_crosses(eu.public, second.public).await;
     is_refused(&TestNode::start(&calling(&authority, "us-copy", &eu).with(&[cluster])).await).await;
+}
+
+#[tokio::test]
+async fn an_empty_list_admits_no_certificate() {
+    let authority = Authority::new();
+    let eu = TestNode::start(&Setup::new(&authority, "eu-1", free_address(), free_address()).with(&[NO_PEERS])).await;
+    is_refused(&calling(&authority, "staging-1", &eu).start().await).await;
+}
+
+/// The settings of a region with the secret, which serves only the region that it calls.
+fn with_secret<'a>(region: &'a str, own: &'a str, peer: &'a str) -> Vec<(&'a str, &'a str)> {
+    [federation_settings(region, own, peer), vec![FEDERATION_SECRET, ONLY_LISTED]].concat()
+}
+
+/// The federation addresses and URLs of two regions.
+fn two_addresses() -> [(String, String); 2] {
+    [free_address(), free_address()].map(|address| (address.to_string(), url(address)))
+}
+
+#[tokio::test]
+async fn the_secret_admits_neither_a_copy_of_a_listed_region_nor_a_region_that_was_removed() {
+    let [(a, to_eu), (b, to_us)] = two_addresses();
+    let (eu, us) = (with_secret("eu", &a, &to_us), with_secret("us", &b, &to_eu));
+    let (eu, us) = tokio::join!(TestNode::start(&eu), TestNode::start(&us));
+    let second = us.join(&with_secret("us", "127.0.0.1:0", &to_eu)).await;
+    tokio::join!(is_federated(&eu, 1), is_federated(&us, 1), is_federated(&second, 1));
+    backlog_crosses(eu.public, second.public).await;
+
+    let cluster = other_cluster(&eu).cluster_id;
+    let copy = TestNode::named("copy", &cluster, "", &with_secret("us", "127.0.0.1:0", &to_eu)).await;
+    is_refused(&copy).await;
+    let detail = listed(&eu, Kind::FederationRefused).await.detail;
+    assert!(detail.contains(&format!(r#""us" to {CALLERS}"#)), "{detail}");
+
+    assert!(eu.node().federation.as_ref().unwrap().remove(&PeerUrl::parse(&to_us).unwrap()).await);
+    tokio::join!(is_refused(&us), is_refused(&second));
+}
+
+#[tokio::test]
+async fn without_certificates_the_setting_names_regions_and_no_call_of_another_is_served() {
+    let eu =
+        TestNode::start(&[federation_settings("eu", "127.0.0.1:0", ""), vec![(CALLERS, "partner")]].concat()).await;
+    let client = FakeClient::connect(&eu).await;
+    let hello = |region: &str| Some(Hello { region: region.to_owned(), ..hello_of("relay") });
+    client.link_with(Batch { hello: hello("partner"), frames: Vec::new() }).await.unwrap();
+    let hello = || hello("staging");
+    let refusals = [
+        client.link_with(Batch { hello: hello(), frames: Vec::new() }).await.err(),
+        client.pull(PullRequest { hello: hello(), ..PullRequest::default() }).await.err(),
+        client.stream::<_, ()>("Offload", stream::iter([OffloadPart { hello: hello(), blob: None }])).await.err(),
+        client.stream::<_, ()>("Circuit", stream::iter([CircuitCall { hello: hello(), part: None }])).await.err(),
+    ];
+    assert_eq!(refusals.map(|refusal| refusal.unwrap().code()), [Code::PermissionDenied; 4]);
+}
+
+#[tokio::test]
+async fn the_links_of_a_secondary_secret_end_with_its_file() {
+    const NEW: &str = "the secret that replaces the old one";
+    let ([(a, to_eu), (b, to_us)], file) = (two_addresses(), tempfile::NamedTempFile::new().unwrap());
+    std::fs::write(&file, FEDERATION_SECRET.1).unwrap();
+    let ahead =
+        vec![(FEDERATION_SECRET.0, NEW), ("RELAY_FEDERATION_SECONDARY_SECRET_FILE", file.path().to_str().unwrap())];
+    let eu = TestNode::start(&[with_secret("eu", &a, &to_us), ahead].concat()).await;
+    let behind = vec![("RELAY_FEDERATION_SECONDARY_SECRET", NEW)];
+    let us = TestNode::start(&[with_secret("us", &b, &to_eu), behind].concat()).await;
+    tokio::join!(is_federated(&eu, 1), is_federated(&us, 1));
+    drop(file);
+    for node in [&eu, &us] {
+        let knows_why = || other_cluster(node).last_error.is_some_and(|error| error.contains("withdrawn"));
+        until("the link has ended", || knows_why() && !other_cluster(node).up).await;
+    }
+}
+
+#[tokio::test]
+async fn a_region_that_has_restarted_is_served_before_it_can_be_reached() {
+    let [(a, to_eu), (b, _)] = two_addresses();
+    let balancer = TcpProxy::start(&[b.parse().unwrap()]).await;
+    let eu = TestNode::start(&with_secret("eu", &a, &balancer.url())).await;
+    let settings = [with_secret("us", &b, &to_eu), vec![("RELAY_FEDERATION_RELAY_ID", "us-1")]].concat();
+    let us = TestNode::named("first", "restarting", "", &settings).await;
+    tokio::join!(is_federated(&eu, 1), is_federated(&us, 1));
+    balancer.forward_to(&[]);
+    us.stop().await;
+    is_federated(&TestNode::named("second", "restarting", "", &settings).await, 1).await;
+}
+
+#[tokio::test]
+#[ignore = "needs the last release"]
+async fn regions_with_a_secret_are_rolled_up_and_back_one_after_the_other() {
+    let ([(a, to_eu), (b, to_us)], released) = (two_addresses(), released());
+    let settings = [with_secret("eu", &a, &to_us), with_secret("us", &b, &to_eu)];
+    let start = async |region: usize, binary: &str| Process::start_binary(binary, &settings[region]).await;
+    let mut regions = <[_; 2]>::from(tokio::join!(start(0, &released), start(1, &released)));
+    for (step, (region, binary)) in [(0, CURRENT), (1, CURRENT), (0, &released)].into_iter().enumerate() {
+        regions[region].sigterm();
+        assert!(regions[region].ended().await.success());
+        regions[region] = start(region, binary).await;
+        federation_link_is(regions[0].public, &to_us, true).await;
+        federation_link_is(regions[1].public, &to_eu, true).await;
+        for (from, to) in [(0, 1), (1, 0)] {
+            let recipient = format!("{:064}", 2 * step + from);
+            TestMailbox::plain(regions[from].public, &id('a')).await.store("m", &recipient, b"x").await;
+            TestMailbox::plain(regions[to].public, &recipient).await.expect_blob(b"x").await;
+        }
+    }
 }

@@ -241,7 +241,7 @@ async fn a_region_that_is_linked_and_refuses_everything_does_not_stop_the_others
 
 #[tokio::test]
 async fn nodes_join_a_serving_region_although_all_other_regions_are_down() {
-    let ([eu_site, _], [eu, us]) = two_sites().await;
+    let ([eu_site, _us_site], [eu, us]) = two_sites().await;
     TestVault::registered(us.public, VAULT, OWNER).await;
     eu.stop().await;
     let (data, peers) = (TempDir::new().unwrap(), eu_site.balancer.url());

@@ -116,6 +116,7 @@ async fn blobs_are_offered_again_if_their_target_loses_its_disk() {
         ("RELAY_REGION", "region-1"),
         ("RELAY_FEDERATION_ENABLED", "true"),
         ("RELAY_FEDERATION_ADDR", &address),
+        ("RELAY_FEDERATION_CALLERS", "region-0"),
         ("RELAY_FEDERATION_CAPACITY_INTERVAL", "1"),
     ])
     .await;
@@ -181,7 +182,7 @@ async fn an_acknowledgment_that_cannot_be_forwarded_delays_no_other() {
 
 #[apply(on_both_backends)]
 #[tokio::test]
-async fn a_journal_entry_keeps_only_the_message_whose_acknowledgment_cannot_be_forwarded() {
+async fn the_acknowledgments_of_offered_blobs_outlast_their_journal_entry() {
     let (us, eu, federation) = six_at_both().await;
     acknowledge_here_only(&us, &federation, 6).await;
     until("all are acknowledged here", || blobs(&us) == 0).await;
@@ -190,8 +191,7 @@ async fn a_journal_entry_keeps_only_the_message_whose_acknowledgment_cannot_be_f
     federation.ask_only(|_| true);
     federation.repair();
     until("it gets the other acknowledgments", || blobs(&eu) == 1).await;
-    // The metric leaves out an entry while it is being recovered.
-    until("the entry is kept", || journal_entries(&us) == 1).await;
+    until("the entry has ended", || journal_entries(&us) == 0).await;
     federation.fail(|_| false);
     until("it gets that one as well", || blobs(&eu) == 0 && journal_entries(&us) == 0).await;
 }

@@ -18,6 +18,7 @@ use crate::support::{LONG_TIMEOUT, TestNode, id, in_time, until_async};
 async fn filled(count: u8, bytes: usize) -> (TestNode, Vec<BlobId>) {
     let settings = [
         ("RELAY_FEDERATION_ENABLED", "true"),
+        ("RELAY_FEDERATION_CALLERS", "*"),
         ("RELAY_FEDERATION_ADDR", "127.0.0.1:0"),
         ("RELAY_MAX_SENDER_SHARE", "1"),
     ];

@@ -1,9 +1,10 @@
 //! A stopping node asks Kubernetes whether it is being removed. `make kubernetes` tries the same with real pods.
 
 use crate::support::cluster::live_nodes_are;
-use crate::support::federation::federation_link_is;
+use crate::support::federation::{federation_link_is, federation_settings};
 use crate::support::https_server::HttpsServer;
 use crate::support::offload::blobs;
+use crate::support::process::OWN_SEED;
 use crate::support::process::Process;
 use crate::support::tls::{Authority, TlsFiles};
 use crate::support::{TestMailbox, TestNode, free_address, id, until};
@@ -98,9 +99,9 @@ async fn without_an_answer_only_a_pod_without_a_claim_evacuates() {
 async fn a_removed_pod_waits_for_one_that_stays_and_sends_nothing_abroad() {
     let (cluster, address) = (uuid::Uuid::new_v4().to_string(), free_address().to_string());
     let (federated, url) = (("RELAY_FEDERATION_ENABLED", "true"), format!("http://{address}"));
-    let abroad = TestNode::start(&[federated, ("RELAY_REGION", "us"), ("RELAY_FEDERATION_ADDR", &address)]).await;
+    let abroad = TestNode::start(&federation_settings("us", &address, "")).await;
     let region = [federated, ("RELAY_FEDERATION_ADDR", "127.0.0.1:0"), ("RELAY_FEDERATION_PEERS", &url)];
-    let mut pod = Pod::start(&[&region[..], &[("RELAY_CLUSTER_ID", &cluster)]].concat()).await;
+    let mut pod = Pod::start(&[&region[..], &[("RELAY_CLUSTER_ID", &cluster), OWN_SEED]].concat()).await;
     federation_link_is(pod.process.public, &url, true).await;
     pod.process.sigterm();
     pod.api.next().await.answer(REMOVED.0, &[], REMOVED.1);

@@ -31,6 +31,7 @@ use waystation::observe::trace::{self, Traces};
 use crate::support::agent::envelope;
 use crate::support::cluster::live_nodes_are;
 use crate::support::federation::federation_link_is;
+use crate::support::process::OWN_SEED;
 use crate::support::tls::{Authority, choose_provider};
 use crate::support::{Process, SEED, TIMEOUT, TestAgent, TestVault, VAULT, exchange, free_address};
 
@@ -194,7 +195,7 @@ async fn an_unreachable_collector_does_not_delay_a_shutdown() {
 async fn a_request_is_one_trace_on_both_its_nodes() {
     let (endpoint, mut batches) = collector().await;
     let traced = [("RELAY_OTLP_ENDPOINT", endpoint.as_str()), ("RELAY_TRACE_SAMPLE_RATIO", "1.0")];
-    let home = Process::start(&traced).await;
+    let home = Process::start(&[traced[0], traced[1], OWN_SEED]).await;
     let seed = home.gossip.to_string();
     let origin = Process::start(&[traced[0], traced[1], ("RELAY_CLUSTER_SEEDS", &seed)]).await;
     live_nodes_are([home.public, origin.public], 2).await;
@@ -211,7 +212,7 @@ async fn a_request_is_one_trace_in_both_its_clusters() {
     ];
     let address = free_address().to_string();
     let url = format!("http://{address}");
-    let own = [("RELAY_REGION", "eu"), ("RELAY_FEDERATION_ADDR", address.as_str())];
+    let own = [("RELAY_REGION", "eu"), ("RELAY_FEDERATION_ADDR", address.as_str()), ("RELAY_FEDERATION_CALLERS", "*")];
     let home = Process::start(&[&traced[..], &own].concat()).await;
     let own = [("RELAY_FEDERATION_ADDR", "127.0.0.1:0"), ("RELAY_FEDERATION_PEERS", url.as_str())];
     let origin = Process::start(&[&traced[..], &own].concat()).await;

@@ -119,7 +119,11 @@ async fn a_circuit_ends_when_the_other_region_is_removed_from_the_federation() {
 #[ignore = "slow"]
 async fn the_circuits_of_another_cluster_are_limited() {
     const CIRCUITS: usize = 256;
-    let settings = [("RELAY_P2P_PEER_MAX_CIRCUITS", "1000"), ("RELAY_FEDERATION_PEER_TIMEOUT", "3600")];
+    let settings = [
+        ("RELAY_P2P_PEER_MAX_CIRCUITS", "1000"),
+        ("RELAY_FEDERATION_PEER_TIMEOUT", "3600"),
+        ("RELAY_FEDERATION_CALLERS", "*"),
+    ];
     let node = federated_clusters(&[1, 1], &with(&settings)).await.remove(0).remove(0);
     // With two targets, the quota of the cluster is reached before that of a peer.
     let targets = [TestPeer::start(), TestPeer::start()];

@@ -22,8 +22,8 @@ settings! {
     FEDERATION_CALLERS = Setting::new(
         "RELAY_FEDERATION_CALLERS",
         Kind::Texts,
-        "Names or keys of certificates that are served although RELAY_FEDERATION_PEERS lacks their cluster, or * for \
-         all",
+        "Callers to serve although RELAY_FEDERATION_PEERS lacks their cluster: names or keys of certificates, regions \
+         if you use no certificates, or * for all",
     );
     FEDERATION_ADDR = Setting::new(
         "RELAY_FEDERATION_ADDR",

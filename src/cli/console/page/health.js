@@ -30,7 +30,6 @@ const WARNINGS = [
   "clock_wrong",
   "federation_down",
   "federation_refused",
-  "federation_one_sided",
   "federation_link_missing",
   "federation_conflict",
   "certificate_expires",
