@@ -38,11 +38,9 @@ fn client_address() {
         let seen = proxies.client_ip(PROXY, &headers);
         assert_eq!(seen, seen.to_canonical());
         // The address that the proxy appends counts, whatever comes before it.
-        for (name, other, last) in
-            [("x-forwarded-for", "forwarded", "198.51.100.7"), ("forwarded", "x-forwarded-for", "for=198.51.100.7")]
-        {
+        for (name, last) in [("x-forwarded-for", "198.51.100.7"), ("forwarded", "for=198.51.100.7")] {
+            let proxies = TrustedProxies { header: Some(HeaderName::from_static(name)), ..proxies.clone() };
             let mut headers = headers.clone();
-            headers.remove(other);
             headers.append(name, HeaderValue::from_static(last));
             assert_eq!(proxies.client_ip(PROXY, &headers), CLIENT);
         }

@@ -124,7 +124,7 @@ impl Server {
         (gossip, seed): (u16, Option<u16>),
         port: u16,
     ) -> anyhow::Result<Self> {
-        let (seeds, listen) = (seed.map(local).unwrap_or_default(), format!("/ip4/127.0.0.1/tcp/{port}"));
+        let (seeds, listen) = (local(seed.unwrap_or(gossip)), format!("/ip4/127.0.0.1/tcp/{port}"));
         let settings = [
             ("RELAY_STORAGE_BACKEND", "memory"),
             ("RELAY_CLUSTER_SEEDS", &seeds),

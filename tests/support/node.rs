@@ -110,7 +110,9 @@ impl TestNode {
         let all: BTreeMap<_, _> = given.into_iter().chain(as_settings(&store.settings)).collect();
         choose_provider();
         let environment = all.into_iter().map(|(name, value)| (name.to_owned(), value.into())).collect();
-        let config = Config::load(&Sources::new(None, environment, BTreeMap::new())).unwrap();
+        let mut config = Config::load(&Sources::new(None, environment, BTreeMap::new())).unwrap();
+        // Any node may be joined later, and cannot be its own seed, because its port is not known yet.
+        config.cluster.is_lone = false;
         let starting = runtime.spawn(async move { Node::start(&config).await });
         let node =
             within(LONG_TIMEOUT, "a node starts", starting).await.unwrap().unwrap_or_else(|error: StartError| {

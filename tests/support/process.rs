@@ -14,6 +14,9 @@ use super::launch::Running;
 use super::release::CURRENT;
 use super::{DEFAULTS, LONG_TIMEOUT, as_settings, free_address, in_time, within};
 
+/// Makes a process its own seed, so that others can join it although it has no cluster secret.
+pub const OWN_SEED: (&str, &str) = ("RELAY_CLUSTER_SEEDS", "its own address");
+
 /// A running process; killed when dropped.
 pub struct Process {
     /// Where clients reach it.
@@ -76,7 +79,8 @@ impl Process {
     pub fn spawn(mut command: Command, settings: &[(&str, &str)], log: Stdio) -> Self {
         let (gossip, store) = (free_address(), Store::new(settings));
         let own = [("RELAY_LOG_LEVEL", "error"), ("RELAY_GOSSIP_ADDR", &gossip.to_string())];
-        let settings = [DEFAULTS, &own, settings, &as_settings(&store.settings)].concat();
+        let mut settings = [DEFAULTS, &own, settings, &as_settings(&store.settings)].concat();
+        settings.iter_mut().filter(|setting| **setting == OWN_SEED).for_each(|setting| setting.1 = own[1].1);
         command.env_clear().stdout(Stdio::piped()).stderr(log);
         let mut running = Running::node(command.as_std_mut(), &settings, store.folder).unwrap();
         let lines = BufReader::new(ChildStdout::from_std(running.child.stdout.take().unwrap()).unwrap()).lines();

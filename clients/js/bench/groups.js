@@ -11,7 +11,7 @@ import { Identity } from "waystation-client";
 import { fileStore } from "waystation-client/node";
 import { share } from "../../../examples/document/provider.js";
 import * as Y from "../../../examples/node_modules/yjs/dist/yjs.mjs";
-import { newDirectory, startNode } from "../test/support/node.js";
+import { CLUSTER, newDirectory, startNode } from "../test/support/node.js";
 import { ADMISSION, sign } from "../test/support/tokens.js";
 import { until } from "../test/support/until.js";
 import { numbers, startUser } from "../test/support/user.js";
@@ -21,7 +21,7 @@ const SECONDS = Number(process.env.BENCH_SECONDS || 300);
 const MB = 1_000_000;
 
 async function startCluster(t) {
-  const settings = { ...ADMISSION, RELAY_STORAGE_BACKEND: "rocksdb" };
+  const settings = { ...ADMISSION, ...CLUSTER, RELAY_STORAGE_BACKEND: "rocksdb" };
   const first = await startNode(t, settings);
   return [first, await startNode(t, { ...settings, RELAY_CLUSTER_SEEDS: first.gossip })];
 }

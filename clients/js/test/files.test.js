@@ -4,7 +4,7 @@ import { test } from "node:test";
 import { Identity, memoryStore } from "waystation-client";
 import { fileStore } from "waystation-client/node";
 import { DAY_MS, deferred } from "../dist/time.js";
-import { newDirectory, startNode } from "./support/node.js";
+import { CLUSTER, newDirectory, startNode } from "./support/node.js";
 import { startProxy } from "./support/proxy.js";
 import { startScripted, WELCOME } from "./support/scripted.js";
 import { until } from "./support/until.js";
@@ -147,8 +147,8 @@ test("forged totals allocate nothing, and their chunks expire with a report", as
 });
 
 test("a file continues in smaller chunks at a node with a smaller frame limit", async (t) => {
-  const large = await startNode(t);
-  const small = await startNode(t, { RELAY_CLUSTER_SEEDS: large.gossip, RELAY_MAX_MESSAGE_SIZE: 65_536 });
+  const large = await startNode(t, CLUSTER);
+  const small = await startNode(t, { ...CLUSTER, RELAY_CLUSTER_SEEDS: large.gossip, RELAY_MAX_MESSAGE_SIZE: 65_536 });
   const proxy = await startProxy(t, large);
   const [alice, bob, file] = [startUser(t, [proxy, small]), startUser(t, large), randomBytes(2 * MB)];
   const { url } = await alice.send(bob.id, file, { onProgress: ({ sent }) => sent > 0 && proxy.cut() });

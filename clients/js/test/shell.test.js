@@ -11,7 +11,7 @@ import { promisify } from "node:util";
 import { Identity } from "waystation-client";
 import WebSocket from "ws";
 import { makeCertificate } from "./support/certificate.js";
-import { newDirectory, startNode } from "./support/node.js";
+import { CLUSTER, newDirectory, startNode } from "./support/node.js";
 import { startProxy } from "./support/proxy.js";
 import { ADMISSION, sign } from "./support/tokens.js";
 import { until } from "./support/until.js";
@@ -24,7 +24,7 @@ const TEXT = "Grüße, Bob\n";
 async function startRelay(t) {
   const cwd = newDirectory();
   const tls = makeCertificate(cwd, "tls");
-  const shared = { ...ADMISSION, ...tls.settings, RELAY_STORAGE_BACKEND: "rocksdb" };
+  const shared = { ...ADMISSION, ...CLUSTER, ...tls.settings, RELAY_STORAGE_BACKEND: "rocksdb" };
   const steady = await startNode(t, shared);
   const settings = { ...shared, RELAY_CLUSTER_SEEDS: steady.gossip, RELAY_DATA_DIR: newDirectory() };
   const first = await startNode(t, settings);

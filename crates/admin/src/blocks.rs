@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 use tonic::Status;
 
 use super::auth::Caller;
-use super::client::{Client, hash_of};
+use super::client::{Client, concealed, hash_of};
 use super::proto::{BlockInfo, BlockResponse, NodeFailure};
 use super::service::Service;
 use waystation_cluster::proto::StoredBlock;
@@ -17,6 +17,10 @@ use waystation_security::blocklist::Target;
 
 /// Longest author, in bytes. With the longest name and reason, other regions still accept the record.
 const MAX_AUTHOR_BYTES: usize = 128;
+
+/// The kind of a block by a sender's hash. Only releases up to 0.5.0 have stored a name with it, and then the hash may be
+/// the plain one of an address.
+const SENDER: &str = "sender";
 
 impl Service {
     /// Blocks a client for `seconds`, or indefinitely. The response lists the nodes that have not confirmed the block.
@@ -35,22 +39,23 @@ impl Service {
         author.truncate(author.floor_char_boundary(MAX_AUTHOR_BYTES));
         let block = StoredBlock {
             kind: client.kind.to_owned(),
-            name: client.name,
+            name: if client.kind == SENDER { String::new() } else { client.name },
             since_ms,
             until_ms,
             author,
             reason: by.reason,
         };
         let failures = self.replace_block(client.target, &block).await?;
-        Ok(BlockResponse { block: Some(info(client.target, block, true)), failures })
+        Ok(BlockResponse { block: Some(self.block_info(client.target, block, true)), failures })
     }
 
     /// Lifts all blocks of a client. An address may have been blocked both as a network and by its hash, and a key
     /// also as a peer id. Returns the nodes that have not confirmed the change.
     pub(super) async fn lift_block(&self, client: &Client) -> Result<Vec<NodeFailure>, Status> {
-        let (hashes, mut failures) = (Vec::from_iter(client.targets().into_iter().map(hash_of)), None);
+        let digest = |target| concealed(target, self.parts.cluster.addresses());
+        let (digests, mut failures) = (Vec::from_iter(client.targets().into_iter().map(digest)), None);
         for (target, _) in self.parts.cluster.records.blocks.all() {
-            if hashes.contains(&hash_of(target)) {
+            if digests.contains(&digest(target)) {
                 failures = Some(
                     self.replace_block(target, &StoredBlock { until_ms: Some(0), ..StoredBlock::default() }).await?,
                 );
@@ -63,7 +68,7 @@ impl Service {
     pub(super) fn blocks(&self, reveal: bool) -> Vec<BlockInfo> {
         let mut blocks = self.parts.cluster.records.blocks.all();
         blocks.sort_by_key(|(_, block)| Reverse(block.since_ms));
-        blocks.into_iter().map(|(target, block)| info(target, block, reveal)).collect()
+        blocks.into_iter().map(|(target, block)| self.block_info(target, block, reveal)).collect()
     }
 
     /// Sends a new version of a target's block to all nodes and regions, and returns those that have not confirmed it.
@@ -74,17 +79,24 @@ impl Service {
         let record = self.parts.cluster.records.blocks.record(target, block).ok_or_else(full)?;
         Ok(self.store_everywhere(Request::Block, &record).await)
     }
-}
 
-fn info(target: Target, block: StoredBlock, reveal: bool) -> BlockInfo {
-    let name = if reveal { block.name } else { String::new() };
-    BlockInfo {
-        hash: hash_of(target),
-        kind: block.kind,
-        name,
-        since_ms: block.since_ms,
-        until_ms: block.until_ms.unwrap_or(0),
-        author: block.author,
-        reason: block.reason,
+    fn block_info(&self, target: Target, block: StoredBlock, reveal: bool) -> BlockInfo {
+        let addresses = self.parts.cluster.addresses();
+        let may_be_plain = block.kind == SENDER && !block.name.is_empty();
+        let hash = if may_be_plain { hex::encode(concealed(target, addresses).0) } else { hash_of(target, addresses) };
+        let name = match reveal {
+            true if block.name.is_empty() => hash.clone(),
+            true => block.name,
+            false => String::new(),
+        };
+        BlockInfo {
+            hash,
+            kind: block.kind,
+            name,
+            since_ms: block.since_ms,
+            until_ms: block.until_ms.unwrap_or(0),
+            author: block.author,
+            reason: block.reason,
+        }
     }
 }

@@ -12,6 +12,7 @@ use tonic::Status;
 use waystation_crypto::identity::ClientId;
 use waystation_domain::mailbox::SenderKey;
 use waystation_domain::spelling::unquoted;
+use waystation_security::address_digests::AddressDigests;
 use waystation_security::blocklist::Target;
 use waystation_security::limiter::DigestKey;
 use waystation_security::subject::MAX_SUBJECT_BYTES;
@@ -78,7 +79,8 @@ impl Client {
         key_in(&self.name).filter(|_| self.kind == "key")
     }
 
-    /// The key under which the store accounts for this client's blobs. Fails for a network of several addresses.
+    /// The key under which the store accounts for this client's blobs. For an address it is the plain hash, from which
+    /// each node gets to all spellings. Fails for a network of several addresses.
     pub fn sender(&self) -> Result<SenderKey, Status> {
         let several = || {
             Status::invalid_argument(
@@ -91,8 +93,16 @@ impl Client {
 }
 
 /// Returns the hash by which lists and logs show a target. For a single client, this is its sender hash.
-pub(super) fn hash_of(target: Target) -> String {
-    hex::encode(digest_of(target).unwrap_or_else(|| DigestKey::of(&[b"network", target.to_string().as_bytes()])).0)
+pub(super) fn hash_of(target: Target, addresses: &AddressDigests) -> String {
+    match target {
+        Target::Digest(digest) => hex::encode(digest.0),
+        Target::Network(_) => hex::encode(concealed(target, addresses).0),
+    }
+}
+
+/// Returns a keyed digest of a target, which is the same for all spellings of an address.
+pub(super) fn concealed(target: Target, addresses: &AddressDigests) -> DigestKey {
+    addresses.conceal(digest_of(target).unwrap_or_else(|| DigestKey::of(&[b"network", target.to_string().as_bytes()])))
 }
 
 /// Returns the hash by which the audit trail shows a user. It never changes, and is that of a block of this key or
@@ -178,7 +188,7 @@ mod tests {
             );
         }
         for id in [&*lower, &upper, &base64, " 'alice'\r\n"] {
-            assert_eq!(user_hash(id), hash_of(Client::parse(id).unwrap().target));
+            assert_eq!(user_hash(id), hash_of(Client::parse(id).unwrap().target, &AddressDigests::default()));
         }
         assert_ne!(user_hash(&lower[..32]), lower[..32]);
         for text in ["", "192.0.2.0/33", "192.0.2.*", "192.0.2.1:80", "key:alice", &"x".repeat(257)] {

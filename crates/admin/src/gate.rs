@@ -96,7 +96,12 @@ impl Service {
 
     fn permit(&self, caller: &Caller) -> Result<OwnedSemaphorePermit, Status> {
         if !caller.is_operator() {
-            let advice = "a reader may neither make changes nor see ids: use an operator's token or certificate";
+            let advice = if caller.is_stranger {
+                "only root and the node's own user may make changes or see ids: use sudo, or give the node a token in \
+                 RELAY_ADMIN_TOKEN_FILE"
+            } else {
+                "a reader may neither make changes nor see ids: use an operator's token or certificate"
+            };
             return Err(self.refuse("role", Status::permission_denied(advice)));
         }
         if logs::is_stuck() {

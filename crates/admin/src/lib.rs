@@ -10,6 +10,7 @@
 //! | `nodes`, `vitals` | the same of calls that ask other nodes, and this node's answers to theirs |
 //! | `senders`, `blocks`, `erase`, `compact` | the same of calls for incidents and erasure, which act on all nodes |
 //! | `release`, `regions` | releases a name; passes commands to federated clusters, and carries out theirs |
+//! | `address_keys` | exchanges the keys of the digests of addresses with federated clusters |
 //! | `client` | reads the keys, subjects and networks that operators name |
 //! | `archive` | streams a backup |
 //! | `watch` | streams the changes of a list |
@@ -17,6 +18,7 @@
 //!
 //! Calls change the node only through its services.
 
+mod address_keys;
 mod allocations;
 mod archive;
 mod auth;
@@ -186,8 +188,15 @@ pub fn serve(parts: AdminParts, listener: TcpListener) -> BoxFuture<'static, Res
         let readiness = parts.readiness.clone();
         let auth = Auth::new(&parts.config, metrics.clone());
         let (health, checks) = tonic_health::server::health_reporter();
-        let accepted =
-            listener::incoming(listener, tls, connections.clone(), metrics, &supervisor, listener::HANDSHAKE_TIMEOUT);
+        let accepted = listener::incoming(
+            listener,
+            tls,
+            auth.is_open(),
+            connections.clone(),
+            metrics,
+            &supervisor,
+            listener::HANDSHAKE_TIMEOUT,
+        );
         // The library initially reports "serving".
         set_health(&health, readiness.is_ready()).await;
         supervisor.spawn_until_stopped("health of the operators' port", report_health(readiness, health));
@@ -198,6 +207,7 @@ pub fn serve(parts: AdminParts, listener: TcpListener) -> BoxFuture<'static, Res
         };
         let service = Service::new(parts, connections);
         service.parts.cluster.services.admin.fill(service.clone());
+        service.exchange_address_keys();
         let admin = AdminServer::from_arc(service).max_decoding_message_size(MAX_CALL_BYTES);
         let track = |routes: tonic::service::Routes| {
             tower::service_fn(move |request: http::Request<tonic::body::Body>| {

@@ -7,11 +7,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures::FutureExt;
 use futures::future::maybe_done;
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Sleep;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::either::Either;
@@ -62,9 +61,11 @@ struct Preface {
 
 /// Accepts connections until the node stops, each with the certificate that is current then. Beyond
 /// [`MAX_CONNECTIONS`], they wait to be accepted. A client that is silent for `timeout` at the start is cut.
+/// With `checks_users`, the system is asked which user has opened each connection.
 pub fn incoming(
     listener: TcpListener,
     tls: Option<Reloaded<ServerConfig>>,
+    checks_users: bool,
     connections: Arc<Connections>,
     metrics: Arc<Metrics>,
     supervisor: &Supervisor,
@@ -74,21 +75,31 @@ pub fn incoming(
     listener.incoming("operators' connections", supervisor, MAX_CONNECTIONS, move |tcp, address, slot| {
         let counted = (Counted::new(&metrics.admin.connections), slot);
         let (metrics, connections) = (metrics.clone(), connections.clone());
-        secure(tcp, tls.as_ref().map(Reloaded::current), timeout).map(move |secured| match secured {
-            Ok(socket) => Some(Stream::new(socket, address, connections.add(), timeout, counted)),
-            Err(error) => {
-                count(&metrics.admin.refused, "tls");
-                tracing::debug!(%address, %error, "rejected a connection on the admin port");
-                None
+        let tls = tls.as_ref().map(Reloaded::current);
+        async move {
+            let is_own_user = checks_users && is_from_own_user(&tcp, address).await;
+            match secure(tcp, tls, timeout).await {
+                Ok(socket) => Some(Stream::new(socket, address, is_own_user, connections.add(), timeout, counted)),
+                Err(error) => {
+                    count(&metrics.admin.refused, "tls");
+                    tracing::debug!(%address, %error, "rejected a connection on the admin port");
+                    None
+                }
             }
-        })
+        }
     })
+}
+
+async fn is_from_own_user(tcp: &TcpStream, client: SocketAddr) -> bool {
+    let Ok(server) = tcp.local_addr() else { return false };
+    tokio::task::spawn_blocking(move || waystation_platform::is_from_own_user(client, server)).await.unwrap_or(false)
 }
 
 impl Stream {
     fn new(
         socket: Socket,
         address: SocketAddr,
+        is_own_user: bool,
         activity: Arc<Activity>,
         timeout: Duration,
         counted: (Counted, Slot),
@@ -99,7 +110,12 @@ impl Stream {
         };
         Self {
             evicted: Box::pin(activity.evicted.clone().cancelled_owned()),
-            connection: Connection { address, certificate: certificate.map(|leaf| names(leaf).into()), activity },
+            connection: Connection {
+                address,
+                is_own_user,
+                certificate: certificate.map(|leaf| names(leaf).into()),
+                activity,
+            },
             preface: Some(Preface { missing: PREFACE_BYTES, timeout: Box::pin(tokio::time::sleep(timeout)) }),
             expired: certificate.and_then(|leaf| expired(leaf, address)),
             socket,
@@ -170,7 +186,6 @@ mod tests {
     use rustls::{ClientConfig, HandshakeKind, RootCertStore, SupportedProtocolVersion};
     use rustls_pki_types::{PrivateKeyDer, ServerName};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio::net::TcpStream;
     use tokio_rustls::{TlsConnector, client};
     use tokio_stream::StreamExt;
     use tonic::transport::{Endpoint, Server};
@@ -205,6 +220,7 @@ mod tests {
             let accepted = incoming(
                 listener,
                 Some(config),
+                false,
                 Arc::default(),
                 Metrics::new(),
                 &Supervisor::new(),
@@ -267,7 +283,8 @@ mod tests {
         let (_hold, metrics) = (Hold::at_most(Duration::from_secs(60)), Metrics::new());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let accepted = incoming(listener, None, Arc::default(), metrics.clone(), &Supervisor::new(), HANDSHAKE_TIMEOUT);
+        let accepted =
+            incoming(listener, None, false, Arc::default(), metrics.clone(), &Supervisor::new(), HANDSHAKE_TIMEOUT);
         let (_, health) = tonic_health::server::health_reporter();
         tokio::spawn(Server::builder().add_service(health).serve_with_incoming(accepted));
 

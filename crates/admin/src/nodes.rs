@@ -120,6 +120,7 @@ impl Service {
                 Request::Block(record) | Request::Release(record) => {
                     self.parts.cluster.records.merge(&Message::decode(record)?).await.map(|_| Vec::new())?
                 }
+                Request::AddressKeys(_) => anyhow::bail!("this query is only for federated clusters"),
                 Request::ReloadConfig(_) => {
                     self.parts.settings.reload().await.map_err(anyhow::Error::msg)?.encode_to_vec()
                 }

@@ -16,6 +16,8 @@ use waystation_cluster::proto::SharedRecord;
 use waystation_cluster::proto::admin_query::Request;
 use waystation_cluster::replicated_records::Release;
 
+const NOT_LISTED: &str = "it does not list this cluster, or has not reached it yet";
+
 impl Service {
     /// All federated clusters, whether their link is up or not.
     pub(super) fn regions(&self) -> Vec<ClusterName> {
@@ -50,9 +52,13 @@ impl Service {
         let record = match request {
             Some(Request::PurgeSender(step)) => return self.purge_for_region(Message::decode(step)?).await,
             Some(Request::Block(record) | Request::Release(record)) => SharedRecord::decode(record)?,
+            Some(Request::AddressKeys(keys)) => {
+                ensure!(is_listed, NOT_LISTED);
+                return Ok(self.add_address_keys(&Vec::decode(keys)?).await?.encode_to_vec());
+            }
             _ => bail!(UNKNOWN_QUERY),
         };
-        ensure!(is_listed, "it does not list this cluster, or has not reached it yet");
+        ensure!(is_listed, NOT_LISTED);
         let (cluster, release) = (&self.parts.cluster, Release::of(&record));
         if let Err(refusal) = cluster.records.blocks.check(&record) {
             // A release that would take the name from nobody here leaves its operator nothing to do.

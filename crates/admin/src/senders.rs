@@ -84,14 +84,22 @@ impl Service {
         let (mut senders, mut addresses) = (Sums::default(), Sums::default());
         for (node, answer) in answers {
             failures.extend(answer.failures);
-            answer.senders.into_iter().for_each(|sender| senders.add(&node.store, sender));
-            answer.addresses.into_iter().for_each(|address| addresses.add(&node.store, address));
+            answer.senders.into_iter().for_each(|sender| senders.add(&node.store, self.with_own_hash(sender)));
+            answer.addresses.into_iter().for_each(|address| addresses.add(&node.store, self.with_own_hash(address)));
         }
         let [senders, mut addresses] =
             [senders, addresses].map(|all| heaviest(all.sums.into_values().collect(), request));
         // Whoever asks for the one heaviest sender, to block it, must not get a second line with a shared address.
         addresses.truncate(limit(request) / 2);
         ListSendersResponse { senders, addresses, failures }
+    }
+
+    /// Another node has another hash for an address while the secret is replaced, or if it runs 0.5.0.
+    fn with_own_hash(&self, sender: Sender) -> Sender {
+        let Some(digest) = DigestKey::from_hex(&sender.hash).filter(|_| sender.kind == "address") else {
+            return sender;
+        };
+        Sender { hash: hex::encode(self.parts.cluster.addresses().conceal(digest).0), ..sender }
     }
 
     /// Returns the heaviest senders of this node, with a failure if its count of the store is missing or has failed.
@@ -217,7 +225,8 @@ impl Service {
             let others = mailbox.senders_at(sender).into_iter().flat_map(|sender| sender.0).collect();
             return Ok(PurgeSenderStep { others, ..step });
         }
-        let senders = senders_in(&step.others).chain([sender]).collect();
+        let spellings = self.parts.cluster.addresses().respellings(DigestKey(sender.0));
+        let senders = senders_in(&step.others).chain(spellings.map(|digest| SenderKey(digest.0))).collect();
         let from = UsageCursor(step.cursor.unwrap_or_default());
         let (Usage { blobs, bytes }, next) = mailbox.purge_sender(&senders, from, step.dry_run).await?;
         Ok(PurgeSenderStep { cursor: next.map(|next| next.0), blobs, bytes, others: Bytes::new(), ..step })

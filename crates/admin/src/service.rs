@@ -49,6 +49,10 @@ impl Service {
         })
     }
 
+    fn client_hash(&self, text: &str) -> Result<String, Status> {
+        Client::parse(text).map(|client| hash_of(client.target, self.parts.cluster.addresses()))
+    }
+
     fn unpack<T>(&self, request: Request<T>) -> Result<(Arc<Self>, Caller, T), Status> {
         let known = self.this.upgrade().zip(request.extensions().get().cloned());
         let (this, caller) = known.ok_or_else(|| Status::internal("the call was not authenticated"))?;
@@ -63,10 +67,6 @@ fn change(what: Result<impl ToString, Status>) -> Role {
 
 fn list(reveals_ids: bool) -> Role {
     if reveals_ids { Operator("reveal ids".to_owned()) } else { Reader }
-}
-
-fn client_hash(text: &str) -> Result<String, Status> {
-    Client::parse(text).map(|client| hash_of(client.target))
 }
 
 /// Implements the service so that no call compiles without a [`Role`], and none runs before the gate has checked it.
@@ -183,12 +183,12 @@ calls! { |this, caller, request|
     #[ListSenders, list(request.reveal_ids), failures]
     async fn list_senders(ListSendersRequest) -> ListSendersResponse { Ok(this.senders_of_all(&request).await) }
 
-    #[Block, change(client_hash(&request.target)), failures]
+    #[Block, change(this.client_hash(&request.target)), failures]
     async fn block(BlockRequest) -> BlockResponse {
         this.add_block(Client::parse(&request.target)?, request.duration_secs, caller).await
     }
 
-    #[Unblock, change(client_hash(&request.target)), failures]
+    #[Unblock, change(this.client_hash(&request.target)), failures]
     async fn unblock(UnblockRequest) -> UnblockResponse {
         Ok(UnblockResponse { failures: this.lift_block(&Client::parse(&request.target)?).await? })
     }
@@ -267,7 +267,7 @@ calls! { |this, caller, request|
     fn watch_drain(WatchDrainRequest) -> WatchDrainStream<DrainStatusResponse> { this.drain_changes() }
 
     #[PurgeSender,
-      change(client_hash(&request.sender).map(|hash| hash + if request.dry_run { ", dry run" } else { "" })),
+      change(this.client_hash(&request.sender).map(|hash| hash + if request.dry_run { ", dry run" } else { "" })),
       Continues, |progress| progress.done.then_some(progress.failures.is_empty())]
     fn purge_sender(PurgeSenderRequest) -> PurgeSenderStream<PurgeSenderProgress> {
         this.purge_at_all(Client::parse(&request.sender)?.sender()?, request.dry_run)

@@ -188,6 +188,8 @@ pub struct FederationApi {
     pub vault: Slot<dyn FederationHandler>,
     /// Handler of key bindings and records.
     pub copies: Slot<dyn FederationHandler>,
+    /// Exchanges the keys of the digests of addresses over each new link.
+    pub address_keys: Slot<dyn FederationHandler>,
 }
 
 impl FederationApi {
@@ -199,7 +201,7 @@ impl FederationApi {
 
     /// The handlers that have started.
     pub fn handlers(&self) -> impl Iterator<Item = Arc<dyn FederationHandler>> {
-        [&self.copies, &self.mailbox, &self.vault].into_iter().filter_map(Slot::get)
+        [&self.copies, &self.mailbox, &self.vault, &self.address_keys].into_iter().filter_map(Slot::get)
     }
 
     /// Whether federation is enabled.
@@ -290,6 +292,7 @@ impl FederationApi {
         self.mailbox.clear();
         self.vault.clear();
         self.copies.clear();
+        self.address_keys.clear();
     }
 }
 

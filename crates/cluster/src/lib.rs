@@ -61,6 +61,7 @@ use waystation_domain::ids::{NodeRun, StoreId};
 use waystation_domain::placement::KeyHash;
 use waystation_observe::metrics::Metrics;
 use waystation_runtime::supervisor::Supervisor;
+use waystation_security::address_digests::AddressDigests;
 use waystation_security::blocklist::Blocklist;
 use waystation_store::{Record, Records, StoreError};
 
@@ -193,6 +194,12 @@ impl Cluster {
     #[must_use]
     pub fn blocklist(&self) -> &Arc<Blocklist> {
         &self.records.blocks.list
+    }
+
+    /// The digests that are stored and shown in place of the addresses of clients.
+    #[must_use]
+    pub fn addresses(&self) -> &AddressDigests {
+        &self.blocklist().addresses
     }
 
     /// The current view of the live nodes.

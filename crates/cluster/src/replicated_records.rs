@@ -12,8 +12,10 @@
 //! | `removal` | removes records when a user is erased or a name is released |
 //! | `repair` | sends other stores the records that they lack |
 //! | `blocks`, `releases` | the records by which operators ban a client and take a name from its key |
+//! | `address_keys` | the keys under which blocks and refusals name an address |
 //! | `filter`, `tags` | what lets a look-up skip stores |
 
+mod address_keys;
 mod blocks;
 mod filter;
 mod kinds;
@@ -48,6 +50,7 @@ use repair::Repairs;
 use waystation_domain::ids::NodeRun;
 use waystation_domain::placement::KeyHash;
 use waystation_platform::time;
+use waystation_security::seal::Seal;
 use waystation_store::{Record, RecordKind, Records, StoreError};
 pub(crate) use write::merged;
 
@@ -85,6 +88,8 @@ pub struct ReplicatedRecords {
     repairs: Arc<Repairs>,
     filter: Arc<Filter>,
     observer: Arc<OnceLock<Observer>>,
+    /// What the keys of addresses are sealed with.
+    seals: Arc<OnceLock<Vec<Seal>>>,
 }
 
 impl ReplicatedRecords {
@@ -100,6 +105,7 @@ impl ReplicatedRecords {
             blocks: Arc::default(),
             filter: Arc::default(),
             observer: Arc::default(),
+            seals: Arc::default(),
         }
     }
 

@@ -20,6 +20,8 @@ pub struct ClusterConfig {
     pub cluster_id: ClusterId,
     /// Gossip addresses of nodes to join, as `host:port`; if empty, this node starts a cluster.
     pub seeds: Vec<String>,
+    /// Whether the node has neither seeds nor a secret, and therefore lets no other node join it.
+    pub is_lone: bool,
     /// Time-out for finding other nodes if there are seeds; after it the node serves alone.
     pub join_timeout: Duration,
     /// The shared secret by which the nodes of the cluster authenticate each other.
@@ -49,10 +51,12 @@ impl ClusterConfig {
         secret: Option<Secret>,
         secondary_secret: Option<Secret>,
     ) -> Result<Self, ConfigError> {
+        let seeds = values.optional(&table::CLUSTER_SEEDS, parse::seeds)?.unwrap_or_default();
         Ok(Self {
             node_id: values.optional(&table::NODE_ID, parse::name)?,
             cluster_id: values.required(&table::CLUSTER_ID, parse::name)?,
-            seeds: values.optional(&table::CLUSTER_SEEDS, parse::seeds)?.unwrap_or_default(),
+            is_lone: seeds.is_empty() && secret.is_none(),
+            seeds,
             join_timeout: values.duration(&table::JOIN_TIMEOUT_SECS)?,
             secret,
             secondary_secret,

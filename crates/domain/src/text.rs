@@ -1,5 +1,7 @@
 //! Makes untrusted text safe to put into a log line or a terminal, and keeps credentials out of both.
 
+use std::fmt::Write as _;
+
 /// Replaces a path or URL in a message.
 pub const NOT_SHOWN: &str = "(not shown, as it may be a secret)";
 
@@ -16,6 +18,29 @@ pub fn excerpt(text: &str) -> String {
     }
     line.extend(characters.next().map(|_| '…'));
     line
+}
+
+/// Whether a terminal obeys a character: it is a control character, separates lines or paragraphs, or changes the
+/// direction of the text that follows.
+#[must_use]
+pub fn steers_terminal(character: char) -> bool {
+    character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Returns `text` with JSON's escapes in place of the characters that steer a terminal, except for those in `kept`.
+/// JSON has such characters only inside strings, so it keeps its meaning.
+#[must_use]
+pub fn escaped(text: &str, kept: &[char]) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for character in text.chars() {
+        if steers_terminal(character) && !kept.contains(&character) {
+            // Writing to a string cannot fail.
+            let _ = write!(shown, "\\u{:04x}", u32::from(character));
+        } else {
+            shown.push(character);
+        }
+    }
+    shown
 }
 
 /// A URL or address for a message, unless it may contain credentials.

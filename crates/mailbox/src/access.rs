@@ -103,7 +103,8 @@ impl AccessControl {
     /// Opens a session: sends `HandshakeAck` and adds the session to the registry, which subscribes to its mailboxes.
     /// Access is decided afterwards.
     fn open(&self, who: Identity, channel: Channel) -> Arc<Session> {
-        let session = Arc::new(Session::new(self.next.fetch_add(1, Ordering::Relaxed), who, channel));
+        let number = self.next.fetch_add(1, Ordering::Relaxed);
+        let session = Arc::new(Session::new(number, who, channel, self.context.cluster.addresses()));
         let metrics = &self.context.metrics.mailbox;
         metrics.sessions_opened.inc();
         metrics.sessions.inc();

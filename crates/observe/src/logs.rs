@@ -25,6 +25,7 @@ use super::trace::{self, Traces};
 pub use queue::AUDIT;
 use queue::LogQueue;
 use waystation_config::{LogConfig, LogFormat};
+use waystation_domain::text::escaped;
 
 /// Time-out for writing the last lines before the process ends.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -125,15 +126,27 @@ fn write_lines() {
             tracing::error!(dropped, "log lines were dropped because nobody read standard error");
         }
         // Standard error may be closed.
-        let _ = stderr().write_all(&lines);
+        let _ = stderr().write_all(harmless(&String::from_utf8_lossy(&lines)).as_bytes());
     }
+}
+
+/// Escapes whatever steers a terminal, since a field may quote a client. Only the log's own styles are let through.
+fn harmless(lines: &str) -> String {
+    const STYLES: [&str; 9] = ["[0m", "[1m", "[2m", "[3m", "[31m", "[32m", "[33m", "[34m", "[35m"];
+    let mut parts = lines.split('\x1b');
+    let mut shown = escaped(parts.next().unwrap_or_default(), &['\n']);
+    for part in parts {
+        shown += if STYLES.iter().any(|style| part.starts_with(style)) { "\x1b" } else { "\\u001b" };
+        shown += &escaped(part, &['\n']);
+    }
+    shown
 }
 
 /// Prints an error to standard error, after the log lines and in their format, whatever the log level is. It gives up on
 /// a reader that has stopped reading, so that the process can end.
 pub fn print_error(error: &str) {
     let line = match installed().map(|log| log.format) {
-        None => return eprintln!("{error}"),
+        None => return eprintln!("{}", escaped(error, &['\n'])),
         Some(LogFormat::Text) => format!("{error}\n"),
         Some(LogFormat::Json) => {
             let timestamp = format!("{:.6}", Timestamp::now());
@@ -226,6 +239,12 @@ mod tests {
         let config = LogConfig { level: level.to_owned(), format };
         let (subscriber, handle) = subscriber(&config, &Traces::off(), false, move || writer.clone()).unwrap();
         (subscriber, handle, lines)
+    }
+
+    #[test]
+    fn a_line_keeps_its_colours_and_nothing_else_that_steers_a_terminal() {
+        let line = "\x1b[32m INFO\x1b[0m name=é\x1b[2J\r\u{9b}\u{202e}\n";
+        assert_eq!(harmless(line), "\x1b[32m INFO\x1b[0m name=é\\u001b[2J\\u000d\\u009b\\u202e\n");
     }
 
     #[test]

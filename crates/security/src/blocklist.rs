@@ -10,6 +10,7 @@ use std::time::SystemTime;
 use ipnet::IpNet;
 use parking_lot::RwLock;
 
+use super::address_digests::AddressDigests;
 use super::limiter::DigestKey;
 use waystation_crypto::identity::ClientId;
 
@@ -45,6 +46,8 @@ impl fmt::Display for Target {
 /// The blocks of one node. A check costs one atomic read while there are none.
 #[derive(Debug, Default)]
 pub struct Blocklist {
+    /// The keys by which the digests of addresses are made and recognised.
+    pub addresses: AddressDigests,
     has_any: AtomicBool,
     table: RwLock<Table>,
 }
@@ -112,7 +115,7 @@ impl Blocklist {
         let table = self.table.read();
         let mut networks = table.prefixes.iter().filter_map(|length| IpNet::new(address.to_canonical(), *length).ok());
         networks.any(|network| table.has(Target::Network(network.trunc())))
-            || table.has(Target::Digest(DigestKey::of_address(address.into())))
+            || self.addresses.spellings(address.into()).any(|digest| table.has(Target::Digest(digest)))
     }
 
     /// Whether a TURN user or a libp2p peer is blocked. Its name may be a subject, the digest of one, or a peer id.

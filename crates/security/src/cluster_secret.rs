@@ -1,8 +1,8 @@
 //! The shared secret of a cluster's nodes, and the keys derived from it.
 //!
 //! Keys are derived with HKDF-SHA256 (RFC 5869) from a label for each purpose and the cluster id, so two clusters with
-//! one secret share no key. HKDF does not slow down guessing: the secret must be random (`openssl rand -hex 32`), not a
-//! password.
+//! one secret share no key that authenticates. HKDF does not slow down guessing: the secret must be random
+//! (`openssl rand -hex 32`), not a password.
 //!
 //! Secrets are replaced while the cluster runs, node by node. So a node may accept a *secondary* secret besides its
 //! own: other nodes authenticate with either. A node itself authenticates with the first secret only, because nodes
@@ -25,6 +25,7 @@ const TURN: &[u8] = b"turn credentials";
 const TURN_NONCE: &[u8] = b"turn nonces";
 const TURN_LINK: &[u8] = b"turn link";
 const SEAL: &[u8] = b"sealed records";
+const ADDRESSES: &[u8] = b"address digests";
 const FINGERPRINT: &[u8] = b"fingerprint";
 
 /// Why no keys can be derived from the operator's secret.
@@ -85,6 +86,13 @@ impl ClusterSecret {
         Self { root: Salt::new(HKDF_SHA256, SALT).extract(b""), protects: false, secondary: None }
     }
 
+    /// Returns a secret that no other process knows.
+    #[must_use]
+    pub fn random() -> Self {
+        let root = Salt::new(HKDF_SHA256, SALT).extract(&rand::random::<[u8; 32]>());
+        Self { root, protects: true, secondary: None }
+    }
+
     /// Returns whether the keys are secret. If not, ports between nodes may be bound to loopback only.
     #[must_use]
     pub fn protects(&self) -> bool {
@@ -139,15 +147,27 @@ impl ClusterSecret {
         Ok(hex::encode(&self.derive(FINGERPRINT, cluster)?[..8]))
     }
 
+    /// Derives the key of the [digests of addresses](crate::address_digests). Blocks depend on it, so it stays the same
+    /// if the cluster is renamed.
+    ///
+    /// # Errors
+    /// [`SecretError::Derivation`].
+    pub fn address_key(&self) -> Result<[u8; 32], SecretError> {
+        self.expand(&[ADDRESSES])
+    }
+
     /// Derives the key of secrets in the store.
     pub(super) fn seal_key(&self, cluster: &ClusterId) -> Result<[u8; 32], SecretError> {
         self.derive(SEAL, cluster)
     }
 
     fn derive(&self, label: &[u8], cluster: &ClusterId) -> Result<[u8; 32], SecretError> {
-        let info = [label, b"\0", cluster.as_str().as_bytes()];
+        self.expand(&[label, b"\0", cluster.as_str().as_bytes()])
+    }
+
+    fn expand(&self, info: &[&[u8]]) -> Result<[u8; 32], SecretError> {
         let mut key = [0; 32];
-        let okm = self.root.expand(&info, HKDF_SHA256).map_err(|_| SecretError::Derivation)?;
+        let okm = self.root.expand(info, HKDF_SHA256).map_err(|_| SecretError::Derivation)?;
         okm.fill(&mut key).map_err(|_| SecretError::Derivation)?;
         Ok(key)
     }

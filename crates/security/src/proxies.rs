@@ -1,15 +1,16 @@
 //! Determines a client's address behind trusted proxies.
 //!
-//! `X-Forwarded-For` and `Forwarded` (RFC 7239) are believed only from trusted proxies. They are read from the right,
-//! where the nearest proxy appends, up to the first address that is not trusted: that is the client. Everything further
-//! left was sent by the client and may be forged.
+//! Only trusted proxies are believed, and only one header is read, because a proxy passes on the headers that it does
+//! not write itself. `X-Forwarded-For` and `Forwarded` (RFC 7239) are read from the right, where the nearest proxy
+//! appends, up to the first address that is not trusted: that is the client. Everything further left was sent by the
+//! client and may be forged.
 
 use std::net::{IpAddr, SocketAddr};
 
 use http::header::{FORWARDED, HeaderMap, HeaderName};
 use ipnet::IpNet;
 
-const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+static X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
 /// Most proxies in a chain that are followed; real chains have two or three.
 const MAX_HOPS: usize = 16;
@@ -19,14 +20,14 @@ const MAX_HOPS: usize = 16;
 pub struct TrustedProxies {
     /// Their networks.
     pub networks: Vec<IpNet>,
-    /// The only header that is read, such as `X-Real-IP`; `None`: `X-Forwarded-For` and `Forwarded`.
+    /// The only header that is read, such as `X-Real-IP`; `None`: `X-Forwarded-For`.
     pub header: Option<HeaderName>,
 }
 
 /// Returns whether a request claims to have passed a proxy.
 #[must_use]
 pub fn is_forwarded(headers: &HeaderMap) -> bool {
-    headers.contains_key(X_FORWARDED_FOR) || headers.contains_key(FORWARDED)
+    headers.contains_key(&X_FORWARDED_FOR) || headers.contains_key(FORWARDED)
 }
 
 impl TrustedProxies {
@@ -39,44 +40,34 @@ impl TrustedProxies {
 
     /// Returns the client's address: `peer`, unless that is a trusted proxy; then the address that the proxies report.
     ///
-    /// If a header is malformed, this is the address of the last trusted hop. If none is named, and both
-    /// `X-Forwarded-For` and `Forwarded` are present and disagree, it is `peer`: the proxy wrote one of them, and the
-    /// client may have written the other.
+    /// If the header is malformed, this is the address of the last trusted hop.
     #[must_use]
     pub fn client_ip(&self, peer: IpAddr, headers: &HeaderMap) -> IpAddr {
         let peer = peer.to_canonical();
         if !self.contains(peer) {
             return peer;
         }
-        let x_forwarded_for = || self.walk(peer, headers, &X_FORWARDED_FOR, parse_address);
-        let forwarded = || self.walk(peer, headers, &FORWARDED, parse_forwarded);
-        match &self.header {
-            Some(name) if *name == X_FORWARDED_FOR => x_forwarded_for(),
-            Some(name) if *name == FORWARDED => forwarded(),
-            Some(name) => {
+        match self.header.as_ref().unwrap_or(&X_FORWARDED_FOR) {
+            name if name == X_FORWARDED_FOR => self.walk(peer, headers, name, parse_address),
+            name if name == FORWARDED => self.walk(peer, headers, name, parse_forwarded),
+            name => {
                 let value = headers.get_all(name).iter().next_back().and_then(|value| value.to_str().ok());
                 value.and_then(|text| parse_address(text.trim())).unwrap_or(peer)
-            }
-            None if !headers.contains_key(FORWARDED) => x_forwarded_for(),
-            None if !headers.contains_key(X_FORWARDED_FOR) => forwarded(),
-            None => {
-                let client = x_forwarded_for();
-                if client == forwarded() { client } else { peer }
             }
         }
     }
 
     fn walk(&self, peer: IpAddr, headers: &HeaderMap, name: &HeaderName, parse: fn(&str) -> Option<IpAddr>) -> IpAddr {
         // Split at every comma, even inside quotes: an unclosed quote from the client must not hide the address that
-        // the proxy has appended.
+        // the proxy has appended. Nor must bytes that are not text.
         let values: Vec<_> = headers.get_all(name).iter().collect();
-        let hops = values.iter().rev().flat_map(|value| value.to_str().unwrap_or("").rsplit(','));
+        let hops = values.iter().rev().flat_map(|value| value.as_bytes().rsplit(|byte| *byte == b','));
         let mut client = peer;
         for hop in hops.take(MAX_HOPS) {
             if !self.contains(client) {
                 break;
             }
-            match parse(hop.trim()) {
+            match parse(String::from_utf8_lossy(hop).trim()) {
                 Some(address) => client = address,
                 None => break,
             }
@@ -108,6 +99,8 @@ mod tests {
 
     use super::*;
 
+    const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+
     fn client(peer: &str, headers: &[(HeaderName, &str)]) -> String {
         client_by(None, peer, headers)
     }
@@ -124,7 +117,7 @@ mod tests {
     }
 
     fn forwarded(peer: &str, value: &str) -> String {
-        client(peer, &[(FORWARDED, value)])
+        client_by(Some("forwarded"), peer, &[(FORWARDED, value)])
     }
 
     #[test]
@@ -138,7 +131,13 @@ mod tests {
         assert_eq!(xff("10.0.0.1", "203.0.113.9, 198.51.100.7, 10.0.0.2"), "198.51.100.7");
         assert_eq!(xff("::ffff:10.0.0.1", "198.51.100.7"), "198.51.100.7");
         assert_eq!(xff("10.0.0.1", "10.0.0.3, 10.0.0.2"), "10.0.0.3");
-        assert_eq!(client("10.0.0.1", &[(X_FORWARDED_FOR, "203.0.113.9"), (FORWARDED, "for=1.2.3.4")]), "10.0.0.1");
+    }
+
+    #[test]
+    fn a_header_that_is_not_named_is_the_clients_own_word() {
+        let headers = [(X_FORWARDED_FOR, "203.0.113.9"), (FORWARDED, "for=192.0.2.9")];
+        assert_eq!(client("10.0.0.1", &headers), "203.0.113.9");
+        assert_eq!(client("10.0.0.1", &headers[1..]), "10.0.0.1");
     }
 
     #[test]
@@ -185,7 +184,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_client_cannot_override_the_address_that_the_proxy_appends(noise in "[ -~]{0,80}") {
+        fn a_client_cannot_override_the_address_that_the_proxy_appends(noise in "[ -~é]{0,80}") {
             prop_assert_eq!(xff("10.0.0.1", &format!("{noise},198.51.100.7")), "198.51.100.7");
             prop_assert_eq!(forwarded("10.0.0.1", &format!("{noise},for=198.51.100.7")), "198.51.100.7");
             prop_assert_eq!(xff("192.0.2.1", &noise), "192.0.2.1");

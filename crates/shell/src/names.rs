@@ -1,5 +1,7 @@
 //! Turns the name that a stranger has given a file into one that is safe on any file system and in a terminal.
 
+use waystation_domain::text::steers_terminal;
+
 /// The limits of the two parts of a name, which leave room for a number below the usual limit of 255 bytes.
 const MAX_STEM_BYTES: usize = 200;
 const MAX_EXTENSION_BYTES: usize = 20;
@@ -7,7 +9,7 @@ const MAX_EXTENSION_BYTES: usize = 20;
 /// Returns a name without a path that is neither hidden nor an option. A `number` above 1 goes before its extension.
 pub(super) fn safe_name(name: &str, number: u32) -> String {
     let last = name.rsplit(['/', '\\']).next().unwrap_or_default().trim().trim_end_matches(['.', ' ']);
-    let name = last.replace(|c: char| c.is_control() || is_layout(c) || "<>:\"|?*$`".contains(c), "_");
+    let name = last.replace(|c: char| steers_terminal(c) || "<>:\"|?*$`".contains(c), "_");
     let name = if name.is_empty() { "attachment" } else { &name };
     let dot = [name.rfind(".tar."), name.rfind('.')].into_iter().flatten();
     let dot = dot.filter(|dot| *dot > 0 && name.len() - dot <= MAX_EXTENSION_BYTES).min();
@@ -15,11 +17,6 @@ pub(super) fn safe_name(name: &str, number: u32) -> String {
     let prefix = if is_special(name) { "_" } else { "" };
     let number = if number > 1 { format!("-{number}") } else { String::new() };
     format!("{prefix}{}{number}{extension}", &stem[..stem.floor_char_boundary(MAX_STEM_BYTES)])
-}
-
-/// Whether a character separates lines or paragraphs, or changes the direction of the text that follows.
-pub(super) fn is_layout(character: char) -> bool {
-    matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Whether a name means something to a shell, is a device on Windows, or could be that of an ordinary message.

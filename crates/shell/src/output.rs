@@ -3,7 +3,6 @@
 //! Anybody can send a message, and a terminal obeys the control characters that it is given. So both the text for a
 //! terminal and the JSON have them escaped, except for tabs and line breaks in the text.
 
-use std::fmt::Write as _;
 use std::io::{IsTerminal, stdout};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,12 +15,13 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::folder::Folder;
-use super::names::{is_layout, safe_name};
+use super::names::safe_name;
 use super::status::note;
 use super::stdout::Stdout;
 use waystation_client::assembly::Message;
 use waystation_crypto::identity::ClientId;
 use waystation_domain::clock::Millis;
+use waystation_domain::text::escaped;
 use waystation_wire::attachment::Pointer;
 
 /// Why an attachment is gone.
@@ -158,32 +158,12 @@ fn as_json(message: &Message, size: u64, path: Option<&Path>) -> Value {
 
 fn json_line(object: &Value) -> String {
     // serde_json escapes only the control characters below U+0020. The others can occur only inside strings.
-    let mut line = String::new();
-    push_escaped(&mut line, &object.to_string());
-    line + "\n"
+    escaped(&object.to_string(), &[]) + "\n"
 }
 
 /// Indents each line, so that a message cannot imitate the line that names a sender.
 fn for_terminal(text: &str) -> String {
-    let mut shown = String::new();
-    for line in text.lines() {
-        shown.push_str("  ");
-        push_escaped(&mut shown, line);
-        shown.push('\n');
-    }
-    shown
-}
-
-/// Appends `text` with JSON's escapes in place of all characters that control a terminal, except for tabs.
-fn push_escaped(out: &mut String, text: &str) {
-    for character in text.chars() {
-        if is_layout(character) || (character.is_control() && character != '\t') {
-            // Writing to a string cannot fail.
-            let _ = write!(out, "\\u{:04x}", u32::from(character));
-        } else {
-            out.push(character);
-        }
-    }
+    text.lines().map(|line| format!("  {}\n", escaped(line, &['\t']))).collect()
 }
 
 /// Formats a time in UTC, to the second.
@@ -207,9 +187,8 @@ mod tests {
         #[test]
         fn escaping_removes_all_control_characters_and_keeps_json_the_same(text in r"[\x00-\u{a0}\u{2020}-\u{2070}]*") {
             prop_assert!(!for_terminal(&text).contains(|c: char| c.is_control() && c != '\n' && c != '\t'));
-            let mut line = String::new();
-            push_escaped(&mut line, &json!(text).to_string());
-            prop_assert!(!line.contains(char::is_control));
+            let line = json_line(&json!(text));
+            prop_assert!(!line.trim_end().contains(char::is_control));
             prop_assert_eq!(serde_json::from_str::<String>(&line).unwrap(), text);
         }
     }

@@ -10,6 +10,7 @@ use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 
 use waystation_domain::causes::with_causes;
+use waystation_domain::text::escaped;
 
 /// The exit code for a wrong command line or configuration: `EX_USAGE` of BSD's `sysexits.h`.
 pub const EXIT_USAGE: u8 = 64;
@@ -55,8 +56,10 @@ impl Failure {
 
 /// Prints a line, or exits with 1 if it cannot be written. If the reader has only closed the pipe, as `head` does, the
 /// command goes on, because its exit code must still tell whether it has done its work.
+///
+/// The line may quote a client, so nothing in it steers the terminal.
 pub fn print_line(line: std::fmt::Arguments<'_>) {
-    match writeln!(std::io::stdout(), "{line}") {
+    match writeln!(std::io::stdout(), "{}", escaped(&line.to_string(), &['\n'])) {
         Ok(()) => {}
         Err(error) if error.kind() == ErrorKind::BrokenPipe => IS_OUTPUT_CLOSED.store(true, Ordering::Relaxed),
         Err(error) => {

@@ -32,6 +32,10 @@ pub const P2P_KEY: &str = "p2p_keypair";
 /// A copy of the libp2p key that the operator has supplied through a setting.
 pub const GIVEN_P2P_KEY: &str = "given_p2p_keypair";
 
+/// What a node with neither seeds nor a cluster secret keys the digests of addresses with. Backups leave it out, or they
+/// would give those addresses away.
+pub const ADDRESS_SECRET: &str = "address_secret";
+
 /// The files beside the store that a backup has, and that a restore replaces.
 pub const IDENTITY_FILES: [&str; 7] =
     [NODE_ID, LAST_NODE_ID, RELAY_ID, NOISE_KEY, USED_NOISE_KEYS, P2P_KEY, GIVEN_P2P_KEY];

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use waystation_domain::clock::Millis;
+use waystation_domain::text::steers_terminal;
 use waystation_platform::time;
 
 /// Formats a table whose columns are as wide as their longest cell.
@@ -25,9 +26,9 @@ pub(super) fn table(headings: &[&str], items: impl IntoIterator<Item = Vec<Strin
     text
 }
 
-/// Replaces control characters: clients choose names, which must not move the terminal's cursor.
+/// Makes one harmless line of a text. Clients choose names, which must neither steer the terminal nor forge a row.
 pub(super) fn printable(text: &str) -> String {
-    text.replace(char::is_control, "?")
+    text.replace(steers_terminal, "?")
 }
 
 /// Formats a size, such as `1.5 MiB`.

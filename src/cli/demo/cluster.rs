@@ -46,6 +46,7 @@ type Settings = BTreeMap<&'static str, String>;
 
 pub struct DemoCluster {
     has_all_services: bool,
+    cluster_secret: String,
     turn_secret: String,
     /// The private Noise key, which both regions share.
     noise_key: [u8; 32],
@@ -63,6 +64,7 @@ impl DemoCluster {
     pub fn new(has_all_services: bool) -> Self {
         Self {
             has_all_services,
+            cluster_secret: hex::encode(rand::random::<[u8; 16]>()),
             turn_secret: hex::encode(rand::random::<[u8; 16]>()),
             noise_key: rand::random(),
             nodes: BTreeMap::new(),
@@ -82,6 +84,7 @@ impl DemoCluster {
         let mut settings = settings(&format!("demo-{number}"), "eu", self.noise_key)?;
         let seeds: Vec<_> = self.nodes.values().map(|node| node.membership.gossip_address().to_string()).collect();
         settings.insert("RELAY_CLUSTER_SEEDS", seeds.join(","));
+        settings.insert("RELAY_CLUSTER_SECRET", self.cluster_secret.clone());
         if self.has_all_services {
             settings.extend(owned(ALL_SERVICES));
             settings.insert("RELAY_TURN_SECRET", self.turn_secret.clone());

@@ -177,3 +177,14 @@ async fn limits_that_the_node_has_lowered_are_shown_as_they_are_in_force() {
     let limit = config.iter().find(|setting| setting["name"] == "RELAY_MAX_CONNECTIONS").unwrap();
     assert_eq!((&limit["value"], &limit["origin"]), (&"128".into(), &"ulimit -n".into()));
 }
+
+#[tokio::test]
+async fn the_name_of_a_client_does_not_steer_the_terminal() {
+    const NAME: &str = "vault\u{9b}2J\u{202e}\u{2066}tluav";
+    let node = TestNode::start(&[]).await;
+    let _vault = TestVault::registered(node.public, NAME, 1).await;
+    let table = printed(node.node().admin, &["sessions", "--reveal-ids"]).await;
+    assert!(table.contains("vault?2J??tluav"), "{table:?}");
+    let json = printed(node.node().admin, &["sessions", "--reveal-ids", "--json"]).await;
+    assert!(json.is_ascii() && serde_json::from_str::<Value>(&json).unwrap().to_string().contains(NAME));
+}

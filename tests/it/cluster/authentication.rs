@@ -6,8 +6,10 @@ use tokio::net::TcpStream;
 use waystation::security::cluster_secret::ClusterSecret;
 use waystation::security::tls::ClusterTls;
 
-use crate::support::cluster::{SECRET, all_meet};
+use crate::support::cluster::{SECRET, all_meet, live_nodes_are};
 use crate::support::metrics::metric_is;
+use crate::support::process::OWN_SEED;
+use crate::support::release::{CURRENT, released};
 use crate::support::socket::connect;
 use crate::support::{ELSEWHERE, Process, TestAgent, TestNode, TestVault, envelope, in_time};
 
@@ -89,18 +91,43 @@ async fn a_node_of_another_cluster_never_joins() {
     }
 }
 
-#[tokio::test]
-async fn of_two_processes_with_one_id_the_older_ends_and_logs_the_reason() {
-    let mut older = Process::start_with_log(&[("RELAY_NODE_ID", "twin")]).await;
-    let seed = older.gossip.to_string();
-    let newer =
-        Process::start(&[("RELAY_NODE_ID", "twin"), ("RELAY_CLUSTER_SEEDS", &seed), ALONE_AFTER_ONE_SECOND]).await;
-
+async fn assert_gives_way(mut process: Process) {
     let mut log = String::new();
-    while let Some(line) = older.log_line().await {
+    while let Some(line) = process.log_line().await {
         log += &line;
     }
-    assert!(!older.ended().await.success());
+    assert_eq!(process.ended().await.code(), Some(64), "{log}");
     assert!(log.contains("another process at") && log.contains("give each node an id of its own"), "{log}");
-    TestVault::registered(newer.public, "vault_demo01", 7).await;
+}
+
+async fn a_clone_ends_and_the_original_stays(binary: &str) {
+    let other = Process::start_binary(binary, &[OWN_SEED]).await;
+    let twin = [("RELAY_NODE_ID", "twin"), ("RELAY_CLUSTER_SEEDS", &other.gossip.to_string())];
+    let original = Process::start_binary(binary, &twin).await;
+    assert_gives_way(Process::launch_with_log(&twin)).await;
+    TestVault::registered(original.public, "vault_demo01", 7).await;
+    live_nodes_are(vec![other.public, original.public], 2).await;
+}
+
+#[tokio::test]
+async fn a_clone_ends_and_logs_the_reason() {
+    a_clone_ends_and_the_original_stays(CURRENT).await;
+}
+
+#[ignore = "needs the last release"]
+#[tokio::test]
+async fn a_clone_leaves_a_node_of_the_last_release_alone() {
+    a_clone_ends_and_the_original_stays(&released()).await;
+}
+
+#[tokio::test]
+async fn a_node_that_was_replaced_while_it_was_frozen_ends_when_it_wakes() {
+    let other = Process::start(&[OWN_SEED]).await;
+    let twin = [("RELAY_NODE_ID", "twin"), ("RELAY_CLUSTER_SEEDS", &other.gossip.to_string())];
+    let frozen = Process::start_with_log(&twin).await;
+    frozen.sigstop();
+    let replacement = Process::start(&twin).await;
+    frozen.sigcont();
+    assert_gives_way(frozen).await;
+    TestVault::registered(replacement.public, "vault_demo01", 7).await;
 }

@@ -9,6 +9,7 @@ use waystation::domain::principal::Principal;
 
 use crate::support::backends::{apply, on_both_backends};
 use crate::support::cluster::{all_meet, halves, heal, kill, live_nodes_are, split};
+use crate::support::process::OWN_SEED;
 use crate::support::vault::key;
 use crate::support::{Process, TestAgent, TestNode, TestVault, VAULT, on_disk, post, registration, until, until_async};
 
@@ -93,7 +94,7 @@ async fn the_binding_survives_a_restart_of_all_nodes() {
     let start = async || {
         let mut processes: Vec<Process> = Vec::new();
         for disk in &disks {
-            let seed = processes.first().map(|first| first.gossip.to_string()).unwrap_or_default();
+            let seed = processes.first().map_or(OWN_SEED.1.to_owned(), |first| first.gossip.to_string());
             let settings = [&on_disk(disk.path())[..], &[("RELAY_CLUSTER_SEEDS", &seed)]].concat();
             processes.push(Process::start(&settings).await);
         }

@@ -49,7 +49,7 @@ impl Machine {
         let own = [
             ("RELAY_ADMIN_ADDR", self.admin.to_string()),
             ("RELAY_GOSSIP_ADDR", self.gossip.to_string()),
-            ("RELAY_CLUSTER_SEEDS", seed.map(|seed| seed.gossip.to_string()).unwrap_or_default()),
+            ("RELAY_CLUSTER_SEEDS", seed.unwrap_or(self).gossip.to_string()),
             ("RELAY_CLUSTER_ID", self.cluster.to_owned()),
         ];
         Process::start(&[SETTINGS, &as_settings(&own), &on_disk(self.directory.path())].concat()).await

@@ -8,6 +8,7 @@ use crate::support::cluster::live_nodes_are;
 use crate::support::metrics::{count, counter_is};
 use crate::support::p2p::{relay, with};
 use crate::support::peer::TestPeer;
+use crate::support::process::OWN_SEED;
 use crate::support::process::Process;
 use crate::support::turn::TurnPorts;
 use crate::support::{TestNode, http};
@@ -40,7 +41,7 @@ async fn new_circuits_are_limited_over_every_transport_and_between_nodes() {
         let line = node.line().await.unwrap();
         (node, line.strip_prefix("relay address: ").unwrap().parse::<Multiaddr>().unwrap())
     };
-    let (small, quic) = start("/ip4/127.0.0.1/udp/0/quic-v1", &[SMALL]).await;
+    let (small, quic) = start("/ip4/127.0.0.1/udp/0/quic-v1", &[SMALL, OWN_SEED]).await;
     let (large, websocket) =
         start("/ip4/127.0.0.1/tcp/0/ws", &[("RELAY_CLUSTER_SEEDS", &small.gossip.to_string())]).await;
     live_nodes_are([small.public, large.public], 2).await;

@@ -14,6 +14,7 @@ use crate::support::admin::{LONG_DRAIN, channel};
 use crate::support::cluster::live_nodes_are;
 use crate::support::federation::{federation_link_is, federation_settings};
 use crate::support::offload::{BODY, HUGE_STORAGE, STORAGE, ZERO_THRESHOLD};
+use crate::support::process::OWN_SEED;
 use crate::support::{ELSEWHERE, LONG_TIMEOUT, Process, TestMailbox, free_address, id, within};
 
 const MESSAGE_ID: &str = "message-of-the-sender";
@@ -39,6 +40,7 @@ impl Collector {
     /// Starts a node that sends all its spans here at once.
     pub(super) async fn node(&self, name: &str, settings: &[(&str, &str)]) -> Process {
         let traced = [
+            OWN_SEED,
             ("RELAY_NODE_ID", name),
             ("RELAY_OTLP_ENDPOINT", &self.endpoint),
             ("RELAY_TRACE_SAMPLE_RATIO", "1"),

@@ -3,6 +3,7 @@
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use crate::support::admin::printed;
 use crate::support::{Process, TestNode, http, in_time};
 
 #[tokio::test]
@@ -35,5 +36,17 @@ async fn a_connection_that_does_not_speak_http_1_is_logged() {
         let mut stream = TcpStream::connect(process.public).await.unwrap();
         stream.write_all(start.as_bytes()).await.unwrap();
         while !process.log_line().await.expect("there is a line").contains("does not speak HTTP/1.1") {}
+    }
+}
+
+#[tokio::test]
+async fn a_blocked_client_does_not_get_back_in_by_a_header_of_its_own() {
+    let node = TestNode::start(&[("RELAY_TRUSTED_PROXIES", "127.0.0.1")]).await;
+    printed(node.node().admin, &["block", "198.51.100.7"]).await;
+    for (name, own) in [("forwarded", "for=192.0.2.1"), ("x-real-ip", "192.0.2.1")] {
+        for list in ["198.51.100.7", "192.0.2.1, 198.51.100.7", "é, 198.51.100.7"] {
+            let post = http(node.public, "POST", &format!("/v1/mailboxes/{:064}", 1)).body("hello");
+            assert_eq!(post.header(name, own).header("x-forwarded-for", list).send().await.status, 403, "{list}");
+        }
     }
 }

@@ -11,6 +11,7 @@ use crate::support::gossiper::{As, Gossiper, MESHSUB, PubsubMessage, publishing,
 use crate::support::metrics::{count, counter_is};
 use crate::support::p2p::{next_message, relay, relay_id, with};
 use crate::support::peer::TestPeer;
+use crate::support::process::OWN_SEED;
 use crate::support::{Process, TestNode, in_time};
 
 const FLOODSUB: StreamProtocol = StreamProtocol::new("/floodsub/1.0.0");
@@ -158,7 +159,7 @@ async fn gossip_that_is_dropped_for_a_reason_of_configuration_causes_one_warning
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_warns_of_a_topic_that_only_other_nodes_forward() {
-    let mut without = Process::start_with_log(&with(&[WARNINGS, ("RELAY_CLUSTER_ID", "other-topics")])).await;
+    let mut without = Process::start_with_log(&with(&[WARNINGS, ("RELAY_CLUSTER_ID", "other-topics"), OWN_SEED])).await;
     let node = TestNode::named("rooms", "other-topics", &without.gossip.to_string(), &with(&[ROOMS])).await;
     live_nodes_are(vec![without.public, node.public], 2).await;
     node.links_are(1).await;

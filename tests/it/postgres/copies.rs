@@ -3,6 +3,7 @@
 use super::machine::{Machine, answer, blobs, has, kill, store};
 use super::manual::reassign;
 use crate::support::postgres::{Server, url_of};
+use crate::support::process::OWN_SEED;
 
 const LEFT: &str = "a copy of the store that the cluster has left";
 const ELSEWHERE: &str = "another copy of the store than the one to which the node";
@@ -31,7 +32,7 @@ async fn no_node_goes_back_to_a_former_primary() {
     let (old, machine) = (Server::start(&[]), Machine::new());
     let new = old.standby();
     let both = url_of(&[&old, &new]);
-    let node = machine.start(&both, &[]).await;
+    let node = machine.start(&both, &[OWN_SEED]).await;
     store(&node, "before").await;
     machine.has_chosen(&old).await;
     fail_over_without_fencing(&old, &new, &machine).await;
@@ -70,7 +71,7 @@ async fn no_node_goes_back_to_a_former_primary() {
 /// copy.
 async fn a_second_primary_is_not_used(copy: fn(&Server) -> Server) {
     let (original, first, second) = (Server::start(&[]), Machine::new(), Machine::new());
-    let node = first.start(&original.url(), &[]).await;
+    let node = first.start(&original.url(), &[OWN_SEED]).await;
     first.has_chosen(&original).await;
     let copy = copy(&original);
     let misled = second.join(&copy.url(), &node).await;
@@ -133,7 +134,7 @@ async fn running_nodes_follow_pg_upgrade_and_then_refuse_the_old_server() {
     let (old, first, second) = (Server::start(&[]), Machine::new(), Machine::new());
     let new = Server::without_data();
     let url = url_of(&[&old, &new]);
-    let one = first.start(&url, &[]).await;
+    let one = first.start(&url, &[OWN_SEED]).await;
     let two = second.join(&url, &one).await;
     store(&one, "before").await;
     old.upgrade_to(&new);

@@ -6,6 +6,7 @@ use std::process::Command;
 use super::machine::{Machine, answer, blobs, has, kill, store};
 use crate::support::federation::federation_settings;
 use crate::support::postgres::{NAME, Server, program, url_of};
+use crate::support::process::OWN_SEED;
 use crate::support::{TcpProxy, TestMailbox, TestVault, VAULT, id, registration};
 
 const PAGE: &str = include_str!("../../../docs/postgres.md");
@@ -118,7 +119,7 @@ async fn a_cluster_moves_by_a_dump_only_when_all_its_nodes_have_stopped() {
     let (first, second, urls) = (Machine::new(), Machine::new(), [old.url(), new.url()]);
     let [at_old, at_new] =
         urls.each_ref().map(|owner_url| Shell { folder: folder.path(), owner_url, role: NAME, schema: "waystation" });
-    let one = first.start(&old.url(), &[]).await;
+    let one = first.start(&old.url(), &[OWN_SEED]).await;
     first.has_chosen(&old).await;
     at_old.types("pg_dump");
     at_new.types("pg_restore");
@@ -131,7 +132,7 @@ async fn a_cluster_moves_by_a_dump_only_when_all_its_nodes_have_stopped() {
 
     at_old.types("pg_dump");
     at_new.types("pg_restore");
-    let one = first.start(&new.url(), &[]).await;
+    let one = first.start(&new.url(), &[OWN_SEED]).await;
     store(&second.join(&new.url(), &one).await, "moved").await;
     has(&one, &["after the dump", "moved"]).await;
     first.has_chosen(&new).await;

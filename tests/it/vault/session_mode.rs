@@ -8,6 +8,7 @@ use waystation::observe::metrics::EdgeMetrics;
 
 use crate::admission::{SECRET, token};
 use crate::support::metrics::count;
+use crate::support::process::OWN_SEED;
 use crate::support::process::Process;
 use crate::support::release::released;
 use crate::support::{ELSEWHERE, LONG_TIMEOUT, Socket, TestAgent, TestNode, TestVault, get, http, until, within};
@@ -352,7 +353,7 @@ async fn the_agents_of_a_vault_share_its_rate_on_all_nodes_and_its_node_counts_t
 #[tokio::test]
 #[ignore = "needs the last release"]
 async fn an_agent_at_a_node_of_the_last_release_is_told_of_the_rate_limit() {
-    let new = Process::start(&[("RELAY_VAULT_RATE_LIMIT", "1")]).await;
+    let new = Process::start(&[("RELAY_VAULT_RATE_LIMIT", "1"), OWN_SEED]).await;
     let old = Process::start_binary(&released(), &[("RELAY_CLUSTER_SEEDS", &new.gossip.to_string())]).await;
     let (mut vault, mut agent, session) = paired(new.public, old.public, "v").await;
     for number in [1, 2] {

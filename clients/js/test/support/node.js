@@ -7,6 +7,7 @@ import { join } from "node:path";
 import { until } from "./until.js";
 
 export const HIGH_RATE = { RELAY_RATE_LIMIT: 1_000_000 };
+export const CLUSTER = { RELAY_CLUSTER_SECRET: "a secret that only these nodes know" };
 
 const root = mkdtempSync(join(tmpdir(), "waystation-client-"));
 const children = [];

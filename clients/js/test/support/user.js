@@ -5,7 +5,7 @@ import WebSocket from "ws";
 import { sealChunk } from "../../dist/blob.js";
 import { firstHandshake, response } from "../../dist/relay/handshake.js";
 import { encodeRequest, parseIncoming } from "../../dist/relay/protocol.js";
-import { startNode } from "./node.js";
+import { CLUSTER, startNode } from "./node.js";
 import { until } from "./until.js";
 
 /** Connects a client to one or more nodes, and records its messages, and the reasons of errors and reconnects. */
@@ -33,8 +33,8 @@ export function startReader(t, nodes, options) {
 
 /** Starts two nodes of one cluster. */
 export async function startPair(t, settings = {}) {
-  const first = await startNode(t, settings);
-  return untilMet([first, await startNode(t, { ...settings, RELAY_CLUSTER_SEEDS: first.gossip })]);
+  const first = await startNode(t, { ...CLUSTER, ...settings });
+  return untilMet([first, await startNode(t, { ...CLUSTER, ...settings, RELAY_CLUSTER_SEEDS: first.gossip })]);
 }
 
 /** Resolves with two nodes when a client at either gets a complete backlog that has a blob of the other. */

@@ -141,6 +141,13 @@ impl ReplicatedRecords {
         self.announce_slots(vec![slot_of(mailbox)], pushes).await;
     }
 
+    /// Returns false if no live node has told this one of any refusal or mute.
+    #[must_use]
+    pub fn may_refuse_anybody(&self) -> bool {
+        let state = self.filter.state.lock();
+        !state.has_own_refusals || state.all.0.len() > SLOTS / 64
+    }
+
     /// Returns false if no live node has told this one that the mailbox refuses or mutes the sender with this digest.
     #[must_use]
     pub fn may_refuse(&self, mailbox: MailboxKey, sender: &[u8]) -> bool {

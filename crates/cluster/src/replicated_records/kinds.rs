@@ -141,6 +141,8 @@ shared_kinds! {
     PeerPass = "peer_pass": AllNodes, Cluster, Version, WithPeer, Essential;
     /// The last public keys of a token issuer.
     JwkSet = "jwk-set": AllNodes, OnClosing, Version, Never, Always;
+    /// A key of the digests of addresses, sealed with the cluster secret.
+    AddressKey = "address-key": AllNodes, Cluster, Version, Never, Always;
     /// The cluster's VAPID key.
     PushKey = "web-push-key": AllNodes, OnClosing, Version, Never, Always;
     /// The state of ACME. It has private keys, which stay in their cluster even though they are sealed.

@@ -123,6 +123,7 @@ impl ReplicatedRecords {
     pub async fn merge(&self, offered: &SharedRecord) -> Result<SharedRecord, StoreError> {
         let key = row(&offered.kind, &offered.id);
         self.filter.note(offered);
+        self.note_address_key(offered);
         if self.blocks.note(offered) {
             self.context.copy_queues.add(|| Row::Replicated(offered.clone()), None, time::now());
         }

@@ -29,7 +29,7 @@ settings! {
         "RELAY_CLUSTER_SECRET",
         Kind::Secret,
         "Shared secret with which the nodes of a cluster authenticate each other. Required unless they communicate \
-         over loopback",
+         over loopback and all have seeds",
     );
     CLUSTER_SECRET_FILE = Setting::new("RELAY_CLUSTER_SECRET_FILE", Kind::Path, "File with the cluster secret");
     CLUSTER_SECONDARY_SECRET = Setting::new(

@@ -117,8 +117,8 @@ settings! {
     CLIENT_IP_HEADER = Setting::new(
         "RELAY_CLIENT_IP_HEADER",
         Kind::Header,
-        "Header in which trusted proxies report the client's address, such as X-Real-IP or Fly-Client-IP. Defaults to \
-         X-Forwarded-For and Forwarded",
+        "Header in which trusted proxies report the client's address, such as Forwarded, X-Real-IP or Fly-Client-IP. \
+         Defaults to X-Forwarded-For",
     );
     CORS_ORIGINS = Setting::new(
         "RELAY_CORS_ORIGINS",

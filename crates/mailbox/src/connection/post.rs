@@ -92,7 +92,7 @@ impl Connections {
             mailbox,
             message,
             rank: 0,
-            from: origin.sender(),
+            from: origin.sender(self.context.cluster.addresses()),
             header: BlobHeader::encode(&sender_id),
             receipt: Bytes::new(),
             body,
@@ -114,7 +114,8 @@ impl Connections {
         if origin.subject.is_none() {
             return plain.of_contents(body);
         }
-        let (sender, keys) = (origin.sender(), [plain, plain.of_user(origin.sender())]);
+        let sender = origin.sender(self.context.cluster.addresses());
+        let keys = [plain, plain.of_user(sender)];
         let found = tokio::time::timeout(LOOK_UP_TIMEOUT, join_all(keys.map(|key| self.store.blob_of(mailbox, key))));
         let mut blobs = found.await.into_iter().flatten().flatten().flatten();
         let earlier = blobs.find(|blob| blob.from == sender && blob.body == body);

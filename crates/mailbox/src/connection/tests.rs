@@ -344,7 +344,7 @@ async fn exchange(blobs: &[(bool, usize)], decided: usize, delays: Vec<usize>) {
 pub fn session(device: &str) -> Arc<Session> {
     let handshake = Handshake { suppress_presence: true, ..Handshake::plain("client", Some(device)) };
     let who = Identity::new(&handshake, None, Ipv4Addr::LOCALHOST.into());
-    Arc::new(Session::new(0, who, Channel::plain(Outbox::new(1 << 20))))
+    Arc::new(Session::new(0, who, Channel::plain(Outbox::new(1 << 20)), &Default::default()))
 }
 
 /// Takes this many blobs from an outbox, as the socket of the recipient does.

@@ -1,4 +1,4 @@
-//! Tests of how a delivery copes with a failing store, and with a session that loses access to its mailbox.
+//! Tests of how a delivery copes with a failing store.
 
 use std::future::{poll_fn, ready};
 use std::net::Ipv4Addr;
@@ -11,8 +11,7 @@ use super::*;
 use crate::context::tests::context;
 use crate::local_store::BlobHeader;
 use crate::parts::Parts;
-use crate::session::tests::session;
-use crate::session::{Channel, Identity, PendingAck};
+use crate::session::{Channel, Identity};
 use waystation_domain::mailbox::{Quota, SenderKey};
 use waystation_runtime::outbox::{Next, Outbox};
 use waystation_store::{Mailboxes, MemoryMailboxes, MemoryRecords, NewBlob, Put, Records};
@@ -47,7 +46,7 @@ async fn a_delivery_is_retried_after_the_store_has_failed() {
 
     let (outbox, address) = (Outbox::new(1 << 20), Ipv4Addr::LOCALHOST.into());
     let who = Identity::new(&Handshake::plain("client", None), None, address);
-    let session = Arc::new(Session::new(0, who, Channel::plain(outbox.clone())));
+    let session = Arc::new(Session::new(0, who, Channel::plain(outbox.clone()), &Default::default()));
     session.grant(MailboxKind::Blobs);
     sessions.insert(&session, |_| {});
     delivery.wake_all(session.blobs, None, None, false);
@@ -55,18 +54,4 @@ async fn a_delivery_is_retried_after_the_store_has_failed() {
     let sent = tokio::time::timeout(first_backoff, poll_fn(|context| outbox.poll_next(context))).await;
     assert!(matches!(sent, Ok(Next::Write(_))), "{sent:?}");
     assert!(HAS_FAILED.load(Ordering::Relaxed));
-}
-
-#[tokio::test]
-async fn pending_acknowledgments_are_dropped_when_their_session_loses_access() {
-    let records: Arc<dyn Records> = Arc::new(MemoryRecords::new(1 << 20));
-    let blobs: Arc<dyn Mailboxes> = Arc::new(MemoryMailboxes::new());
-    let Parts { delivery, .. } = Parts::new(context(records.clone()), &blobs, &records);
-    let (session, kind) = (session(1, None, None), MailboxKind::Blobs);
-    let holder = session.delivery.lock().add_holder(Some(&Location::Store("down".parse().unwrap())), kind);
-    session.grant(kind);
-    session.retry_later(holder, PendingAck { kind, message: MessageKey::of("s", "r", "m"), receipts: Receipts::None });
-    assert!(!delivery.flush_acks(&session, holder).await);
-    session.deny(kind);
-    assert!(delivery.flush_acks(&session, holder).await);
 }

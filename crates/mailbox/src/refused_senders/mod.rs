@@ -29,7 +29,7 @@ use waystation_cluster::proto::{MailSender, RefusedSender, SharedRecord};
 use waystation_cluster::replicated_records::SharedKind;
 use waystation_cluster::replicated_records::lists::{self, Entry};
 use waystation_domain::clock::Epoch;
-use waystation_domain::mailbox::{BlobId, MailboxKey, SenderKey};
+use waystation_domain::mailbox::{BlobId, MailboxKey};
 use waystation_observe::work::Work;
 use waystation_platform::time;
 use waystation_security::limiter::DigestKey;
@@ -72,7 +72,8 @@ impl RefusedSenders {
 
     /// Whether a blob needs a [verdict](Self::verdict). This reads only memory.
     pub fn may_refuse(&self, blob: &NewBlob, origin: &Origin) -> bool {
-        names_of(blob, origin).any(|name| self.context.cluster.records.may_refuse(blob.mailbox, &name))
+        let records = &self.context.cluster.records;
+        records.may_refuse_anybody() && self.names_of(blob, origin).any(|name| records.may_refuse(blob.mailbox, &name))
     }
 
     /// Looks a sender up. If the list cannot be read, the sender is allowed, because a dropped blob is lost for good.
@@ -80,7 +81,7 @@ impl RefusedSenders {
         let Ok(Ok(list)) = self.context.cluster.unless_stalled(self.read(blob.mailbox)).await else {
             return Verdict::Allowed;
         };
-        let names: Vec<_> = names_of(blob, origin).collect();
+        let names: Vec<_> = self.names_of(blob, origin).collect();
         let entries = list.stored.entries.iter().filter(|entry| names.iter().any(|name| entry.sender == name[..]));
         let verdicts = entries.map(|entry| if entry.is_muted { Verdict::Muted } else { Verdict::Refused });
         verdicts.max().unwrap_or(Verdict::Allowed)
@@ -185,22 +186,33 @@ impl RefusedSenders {
         }
         Ok(List { stored, version: record.version, is_certain })
     }
+
+    /// Returns the digests under which a list may name the sender of a new blob.
+    fn names_of(&self, blob: &NewBlob, origin: &Origin) -> impl Iterator<Item = [u8; 16]> + use<> {
+        let (from, addresses) = (DigestKey(blob.from.0), self.context.cluster.addresses());
+        let names = match (&origin.subject, origin.key_digest()) {
+            (None, Some(key)) => vec![key],
+            // A key that was refused before the relay asked for tokens stays refused, whichever subject uses it now.
+            (Some(_), key) => {
+                [from].into_iter().chain(key).chain(names_at(addresses.respellings(from), &blob.header)).collect()
+            }
+            // Releases before 0.6.0 have refused whole addresses.
+            (None, None) => {
+                let whole = Vec::from_iter(addresses.spellings(origin.address));
+                whole.iter().copied().chain(names_at(whole.iter().copied(), &blob.header)).collect()
+            }
+        };
+        names.into_iter().map(|digest| digest.0)
+    }
 }
 
-/// Returns the digests under which a list may name the sender of a new blob.
-fn names_of(blob: &NewBlob, origin: &Origin) -> impl Iterator<Item = [u8; 16]> + use<> {
-    let has_subject = origin.subject.is_some();
-    // A key that was refused before the relay asked for tokens stays refused, whichever subject uses it now.
-    let key = origin.key.filter(|_| has_subject).map(|key| DigestKey::of_key(&key.0));
-    let name = (has_subject || origin.key.is_none()).then(|| name_at(blob.from, &blob.header)).flatten();
-    // The first is the subject or the key, or else a whole address, which lists from before 0.6.0 may name.
-    [Some(DigestKey(blob.from.0)), key, name].into_iter().flatten().map(|digest| digest.0)
-}
-
-/// Returns the digest of the `sender_id` in a blob's header at this address, or `None` if the blob has none.
-fn name_at(address: SenderKey, header: &Bytes) -> Option<DigestKey> {
-    let BlobHeader { sender_id } = BlobHeader::decode(header)?;
-    (!sender_id.is_empty()).then(|| DigestKey::of(&[b"name", &address.0, sender_id.as_bytes()]))
+/// Returns the digest of the `sender_id` in a blob's header at each of these spellings of an address, or none if the blob
+/// has no `sender_id`.
+fn names_at(spellings: impl IntoIterator<Item = DigestKey>, header: &Bytes) -> impl Iterator<Item = DigestKey> {
+    let sender_id = BlobHeader::decode(header).map(|header| header.sender_id).filter(|id| !id.is_empty());
+    spellings
+        .into_iter()
+        .map_while(move |address| Some(DigestKey::of(&[b"name", &address.0, sender_id.as_ref()?.as_bytes()])))
 }
 
 /// Adds an entry, unless the list has one that does as much. A full list gives up its oldest mute, which costs at most

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use futures::future::join_all;
 
-use super::{RefusedSenders, name_at};
+use super::{RefusedSenders, names_at};
 use crate::author;
 use crate::local_store::{BlobHeader, Receipt};
 use crate::nodes::{NODE_TIMEOUT, Remote, convert};
@@ -64,7 +64,7 @@ impl RefusedSenders {
                 let message = stored.position.id.message();
                 if let Some(blob) = self.store.blob_of(mailbox, message).await?
                     && (is_refused(blob.from.0)
-                        || name_at(blob.from, &blob.header).is_some_and(|name| is_refused(name.0)))
+                        || names_at(self.spellings(blob.from), &blob.header).any(|name| is_refused(name.0)))
                 {
                     unwanted.push((message, 0));
                 }
@@ -89,7 +89,11 @@ impl RefusedSenders {
             return Ok(found);
         }
         match (request.sender[..].try_into(), request.address[..].try_into()) {
-            (Ok(name), Ok(address)) => self.purge_name(mailbox, SenderKey(address), DigestKey(name)).await?,
+            (Ok(name), Ok(address)) => {
+                for spelling in self.spellings(SenderKey(address)) {
+                    self.purge_name(mailbox, SenderKey(spelling.0), DigestKey(name)).await?;
+                }
+            }
             (Ok(sender), Err(_)) => drop(self.senders.purge_in(mailbox, SenderKey(sender), None).await?),
             (Err(_), _) => {
                 if let Some(blob) = self.store.blob_of(mailbox, message).await? {
@@ -106,7 +110,9 @@ impl RefusedSenders {
         if self.is_of_one_user(blob).await? {
             return Ok(MailSenderFound { sender: from, ..found });
         }
-        Ok(match name_at(blob.from, &blob.header) {
+        // A blob from before 0.6.0 has the plain hash of its address, which must not get into the list.
+        let address = self.context.cluster.addresses().conceal(DigestKey(blob.from.0));
+        Ok(match names_at([address], &blob.header).next() {
             Some(name) => MailSenderFound { sender: Bytes::copy_from_slice(&name.0), address: from, ..found },
             None => MailSenderFound { is_anonymous: true, ..found },
         })
@@ -132,16 +138,20 @@ impl RefusedSenders {
         Ok(owner.is_some_and(|key| is_sender(&key)))
     }
 
+    /// Another region, or this one under a former secret, has another digest for the same address.
+    fn spellings(&self, address: SenderKey) -> impl Iterator<Item = DigestKey> + use<> {
+        self.context.cluster.addresses().respellings(DigestKey(address.0))
+    }
+
     /// Deletes those blobs of an address that have one `sender_id`.
     async fn purge_name(&self, mailbox: MailboxKey, address: SenderKey, name: DigestKey) -> Result<(), StoreError> {
+        let has_name = |blob: &TransferBlob| names_at(self.spellings(address), &blob.header).any(|it| it == name);
         let mut after = None;
         loop {
             let (page, mut named) = (self.store.blobs.sent_by(mailbox, address, after).await?, Vec::new());
             for (message, charge) in page.blobs {
                 let blob = self.store.blob_of(mailbox, message).await?;
-                named.extend(
-                    blob.filter(|blob| name_at(address, &blob.header) == Some(name)).map(|_| (message, charge)),
-                );
+                named.extend(blob.filter(has_name).map(|_| (message, charge)));
             }
             self.senders.delete(mailbox, &named).await?;
             after = page.next;

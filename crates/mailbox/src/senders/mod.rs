@@ -26,6 +26,7 @@ use table::{BySender, Table, keep_heaviest};
 use waystation_domain::fair_share;
 use waystation_domain::mailbox::{SenderKey, Usage};
 use waystation_runtime::rounds::{Round, Rounds};
+use waystation_security::limiter::DigestKey;
 use waystation_store::StoreError;
 
 pub use table::{AddressInfo, SenderInfo};
@@ -152,11 +153,12 @@ impl Senders {
     pub async fn heaviest(&self, most: usize) -> (Vec<SenderInfo>, Vec<AddressInfo>, Option<Round>) {
         self.censuses.refresh(Duration::ZERO, CENSUS_TIMEOUT).await;
         let table = self.table.lock();
-        (table.heaviest(most), table.heaviest_addresses(most), self.censuses.last())
+        (table.heaviest(most), table.heaviest_addresses(most, self.context.cluster.addresses()), self.censuses.last())
     }
 
     /// Returns the senders without a token that this node has last seen at the address with this digest.
     pub fn seen_at(&self, address: SenderKey) -> Vec<SenderKey> {
+        let address = self.context.cluster.addresses().fingerprint(DigestKey(address.0));
         self.table.lock().seen_at(address)
     }
 

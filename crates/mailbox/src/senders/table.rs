@@ -14,7 +14,7 @@ use crate::session::Origin;
 use waystation_domain::address::AddressKey;
 use waystation_domain::key_counts::KeyCounts;
 use waystation_domain::mailbox::{SenderKey, Usage};
-use waystation_security::limiter::DigestKey;
+use waystation_security::address_digests::{AddressDigests, Fingerprint};
 
 /// Maximum number of senders whose origin and traffic are tracked, which take about 3 MB. When the limit is reached,
 /// the lighter half is evicted.
@@ -174,12 +174,13 @@ impl Table {
 
     /// Returns the `most` heaviest addresses with several senders. A client that takes a new key at each start is light
     /// under each of them.
-    pub fn heaviest_addresses(&self, most: usize) -> Vec<AddressInfo> {
-        let mut addresses = BySender::<AddressInfo>::default();
+    pub fn heaviest_addresses(&self, most: usize, digests: &AddressDigests) -> Vec<AddressInfo> {
+        let mut addresses = HashMap::<_, _, RandomState>::default();
         for (sender, active) in self.without_token() {
-            let (address, key) = (active.origin.address, digest_of(active.origin.address));
-            let AddressInfo { total, senders } = addresses.entry(key).or_insert_with(|| {
-                let origin = Some(Origin { address, key: None, subject: None });
+            let address = active.origin.address;
+            let AddressInfo { total, senders } = addresses.entry(address).or_insert_with(|| {
+                let (key, origin) =
+                    (SenderKey(digests.of(address).0), Some(Origin { address, key: None, subject: None }));
                 let total = SenderInfo { key, origin, stored: Usage::default(), sent: Usage::default() };
                 AddressInfo { total, senders: 0 }
             });
@@ -187,14 +188,15 @@ impl Table {
             total.sent = total.sent + active.sent[0] + active.sent[1];
             *senders += 1;
         }
-        addresses.retain(|_, address| address.senders > 1);
+        let shared = addresses.into_values().filter(|address| address.senders > 1);
+        let mut addresses: BySender<_> = shared.map(|address| (address.total.key, address)).collect();
         keep_heaviest(&mut addresses, most, |_, address| address.total.stored.bytes.max(address.total.sent.bytes));
         addresses.into_values().collect()
     }
 
-    /// Returns the senders without a token that were last seen at the address with this digest.
-    pub fn seen_at(&self, address: SenderKey) -> Vec<SenderKey> {
-        let there = self.without_token().filter(|(_, active)| digest_of(active.origin.address) == address);
+    /// Returns the senders without a token that were last seen at an address.
+    pub fn seen_at(&self, address: Fingerprint) -> Vec<SenderKey> {
+        let there = self.without_token().filter(|(_, active)| address == active.origin.address.into());
         there.map(|(sender, _)| *sender).collect()
     }
 
@@ -220,11 +222,6 @@ impl Table {
             }
         }
     }
-}
-
-/// Returns the sender that the clients at an address are if they prove no key.
-fn digest_of(address: AddressKey) -> SenderKey {
-    SenderKey(DigestKey::of_address(address).0)
 }
 
 /// Removes all but the `most` heaviest senders.

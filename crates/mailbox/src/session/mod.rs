@@ -12,7 +12,7 @@ mod holder;
 mod inline;
 mod mark_delay;
 mod origin;
-mod pending_acks;
+mod pending_marks;
 mod pipeline;
 mod recently_sent;
 mod registry;
@@ -32,12 +32,13 @@ use waystation_domain::address::AddressKey;
 use waystation_domain::clock::Millis;
 use waystation_domain::mailbox::{BlobId, MailboxKey, SenderKey};
 use waystation_platform::time;
+use waystation_security::address_digests::AddressDigests;
 use waystation_security::limiter::{ConnectionLimiter, DigestKey};
 use waystation_security::subject::Subject;
 use waystation_wire::vauchi::handshake::Handshake;
 
 use access_state::AccessState;
-pub use ack_queue::{AckQueue, QueuedAck};
+pub use ack_queue::{AckQueue, PendingAck, QueuedAck};
 pub use chains::Chained;
 pub use channel::{Channel, acknowledgment, frame, frame_as, handshake_ack, random_id};
 pub use cursors::{DeliveryState, QueuedMarks};
@@ -46,7 +47,7 @@ pub use holder::{Holder, Holders, Location, Pulled};
 pub use inline::{Inline, MAX_INLINE};
 pub use mark_delay::ExpectedAck;
 pub use origin::Origin;
-pub use pending_acks::{PendingAck, PendingAcks};
+pub use pending_marks::PendingMarks;
 pub use pipeline::{Announcement, Outcome, Pipeline, Stored, Turn};
 pub use recently_sent::DedupResult;
 pub use registry::{Registry, SHARDS};
@@ -174,10 +175,10 @@ pub struct Session {
 
 impl Session {
     /// Creates a session whose access is not decided yet.
-    pub fn new(number: u64, who: Identity, channel: Channel) -> Self {
+    pub fn new(number: u64, who: Identity, channel: Channel, addresses: &AddressDigests) -> Self {
         let address = AddressKey::from(who.address);
         let origin = who.origin();
-        let (sender, bucket) = (origin.sender(), origin.bucket(&who.routing_id));
+        let (sender, bucket) = (origin.sender(addresses), origin.bucket(&who.routing_id));
         let recovery_bucket = if who.key.is_some() { bucket } else { DigestKey(sender.0) };
         Self {
             number,
@@ -231,13 +232,6 @@ impl Session {
         }
     }
 
-    /// Keeps an acknowledgment that a holder did not confirm, for a retry.
-    pub fn retry_later(&self, holder: Holder, ack: PendingAck) {
-        if let Some(pending) = self.delivery.lock().pending_acks(holder) {
-            pending.add(ack);
-        }
-    }
-
     /// Records activity on the connection, for the idle timeout.
     pub fn touch(&self) {
         self.active.store(time::monotonic().0, Ordering::Relaxed);
@@ -258,10 +252,13 @@ pub mod tests {
     pub fn session(address: u8, token: Option<&str>, key: Option<u8>) -> Session {
         let handshake = Handshake { routing_token: token.map(Into::into), ..Handshake::plain("client", None) };
         let key = key.map(|byte| PublicKey([byte; 32]));
+        let addresses = AddressDigests::default();
+        addresses.set_key([1; 32]);
         Session::new(
             0,
             Identity::new(&handshake, key, Ipv4Addr::new(10, 0, 0, address).into()),
             Channel::plain(Outbox::new(100)),
+            &addresses,
         )
     }
 

@@ -121,7 +121,7 @@ mod tests {
 
     fn session(number: u64, client: &str) -> Arc<Session> {
         let who = Identity::new(&Handshake::plain(client, Some("d")), None, Ipv4Addr::LOCALHOST.into());
-        Arc::new(Session::new(number, who, Channel::plain(Outbox::new(100))))
+        Arc::new(Session::new(number, who, Channel::plain(Outbox::new(100)), &Default::default()))
     }
 
     #[test]

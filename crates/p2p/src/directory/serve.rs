@@ -103,7 +103,7 @@ impl Directory {
                 relay,
                 expires: time::now().plus(self.config.directory_life),
                 stamp: self.table.next_stamp(&mut table, &peer),
-                account: address.map(Account::from),
+                account: address.map(|address| Account::of(address, self.context.cluster.addresses())),
             };
             // Clients repeat their registration every two minutes, and not each is worth a write on every node.
             if !profile.is_tombstone()

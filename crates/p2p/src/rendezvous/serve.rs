@@ -140,7 +140,7 @@ impl Rendezvous {
             ttl,
             expires: time::now().plus(Duration::from_secs(ttl)),
             format,
-            account: connection.limit_key().map(Account::from),
+            account: connection.limit_key().map(|address| Account::of(address, self.cluster.addresses())),
         };
         {
             let _turn = connection.registering.lock().await;
@@ -188,7 +188,7 @@ impl Rendezvous {
             let _ = self.check_at_owners(&Registration::longest_tombstone(&key, time::now())).await;
             let mut table = self.table.lock();
             let stamp = self.table.next_stamp(&mut table, &key);
-            let account = connection.limit_key().map(Account::from);
+            let account = connection.limit_key().map(|address| Account::of(address, self.cluster.addresses()));
             let tombstone = table.tombstone(&key, stamp, account, &self.config, time::now()).ok();
             tombstone.filter(|tombstone| table.insert(tombstone.clone()))
         };

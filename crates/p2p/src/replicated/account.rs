@@ -1,10 +1,10 @@
 //! The account to which the memory of an entry is charged.
 
 use waystation_domain::address::AddressKey;
-use waystation_domain::placement::KeyHash;
+use waystation_security::address_digests::AddressDigests;
 
-/// The client address from which an entry came to the cluster, as a digest that is the same on every node and after a
-/// restart. It is not secret: an IPv4 address can be found by trying them all.
+/// The client address from which an entry came to the cluster, as a keyed digest that is the same on every node and
+/// after a restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Account(u64);
 
@@ -12,6 +12,12 @@ pub struct Account(u64);
 const NONE: u64 = 0;
 
 impl Account {
+    /// Returns the account of an address.
+    #[must_use]
+    pub fn of(address: AddressKey, digests: &AddressDigests) -> Self {
+        Self((u128::from_be_bytes(digests.of(address).0) as u64).max(NONE + 1))
+    }
+
     /// Encodes an account for other nodes and for disk.
     #[must_use]
     pub fn encode(account: Option<Self>) -> u64 {
@@ -25,12 +31,6 @@ impl Account {
     }
 }
 
-impl From<AddressKey> for Account {
-    fn from(address: AddressKey) -> Self {
-        Self(KeyHash::of(&[b"account", address.to_string().as_bytes()]).0.max(NONE + 1))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::net::IpAddr;
@@ -38,12 +38,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_has_the_same_account_on_every_node() {
-        let account = |address: &str| Account::from(AddressKey::from(address.parse::<IpAddr>().unwrap()));
+    fn an_account_depends_on_the_address_and_the_key() {
+        let (own, foreign) = (AddressDigests::default(), AddressDigests::default());
+        let key = |address: &str| AddressKey::from(address.parse::<IpAddr>().unwrap());
+        let account = |address| Account::of(key(address), &own);
         assert_ne!(account("192.0.2.1"), account("192.0.2.2"));
         assert_eq!(account("2001:db8::1"), account("2001:db8::2"), "one network");
-        // Nodes of different releases must compute the same digest.
-        assert_eq!(Account::encode(Some(account("192.0.2.1"))), KeyHash::of(&[b"account", b"192.0.2.1"]).0);
+        assert_ne!(account("192.0.2.1"), Account::of(key("192.0.2.1"), &foreign));
         for account in [None, Some(account("192.0.2.1"))] {
             assert_eq!(Account::decode(Account::encode(account)), account);
         }

@@ -32,7 +32,7 @@ impl Fixture {
         let blobs: Arc<dyn Mailboxes> = Arc::new(MemoryMailboxes::new());
         let Parts { delivery, .. } = Parts::new(context(records.clone()), &blobs, &records);
         let who = Identity::new(&Handshake::plain("client", None), None, Ipv4Addr::LOCALHOST.into());
-        let mut session = Session::new(0, who, Channel::plain(Outbox::new(1 << 20)));
+        let mut session = Session::new(0, who, Channel::plain(Outbox::new(1 << 20)), &Default::default());
         session.opened = Millis(0);
         session.grant(MailboxKind::Blobs);
         Self { delivery, session: Arc::new(session), memory: Allowance::default() }
