@@ -63,6 +63,15 @@ def test_blobs_of_one_connection_keep_their_order(history):
     history.expect("order of one sender broken/calm")
 
 
+def test_moved_blobs_may_be_overtaken_in_an_outage(history):
+    history.store(1, "n1", "b1")
+    history.store(2, "n1", "b2")
+    history.deliver(25, "n1", "b2")
+    history.deliver(31, "n1", "b1")
+    history.expect("order of one sender broken/fault")
+    history.expect(small_stores=True)
+
+
 def test_a_connected_recipient_gets_its_blob_once_the_fault_has_settled(history):
     history.store(21, "n1", box="stay1")
     history.deliver(50, "n2", box="stay1")

@@ -13,8 +13,10 @@
 //! | `losses` | lists lost nodes and lost data, and dismisses them |
 //! | `ledger`, `ledger_file` | the rules by which they are found; their file |
 //! | `stamp` | tells a store from another one under the same node id |
+//! | `arrivals` | tells whether a restored store lacks blobs that had moved to it |
 
 pub mod admission;
+mod arrivals;
 mod ledger;
 mod ledger_file;
 mod limits;

@@ -16,6 +16,7 @@ use crate::support::admin::{channel, printed, run};
 use crate::support::application::{Application, handshake};
 use crate::support::cluster::live_nodes_are;
 use crate::support::metrics::metric_is;
+use crate::support::offload::{BLOBS_KEPT, BODY, STORAGE, THRESHOLD};
 use crate::support::release::{CURRENT, released};
 use crate::support::{Process, RestartableNode, TestMailbox, free_address, get, id, until, until_async};
 
@@ -219,6 +220,61 @@ async fn a_single_node_lists_a_store_that_has_gone_until_a_backup_is_restored() 
     assert!(restored.unwrap().status.success());
     node.start().await;
     node.finds_no_loss_of(&node).await;
+}
+
+#[tokio::test]
+async fn a_restore_that_lacks_moved_blobs_is_a_loss_and_the_manual_gets_them_back() {
+    let ([mut full, mut roomy, mut spare], folder) = (Machine::cluster().await, tempfile::tempdir().unwrap());
+    printed(spare.admin, &["drain", "--evacuate", "--stay"]).await;
+    full.ledger_has(" empty ").await;
+    spare.end(Process::sigterm).await;
+    let sh = |script: &str| {
+        let path = format!("{}:/bin", PathBuf::from(CURRENT).parent().unwrap().display());
+        let mut shell = std::process::Command::new("/bin/sh");
+        let done = shell.args(["-c", script]).current_dir(folder.path()).env_clear().env("PATH", path).output();
+        assert!(done.as_ref().unwrap().status.success(), "{script}: {done:?}");
+    };
+    let back_up = |node: &Machine, name| sh(&format!("waystation admin --addr {} backup - >{name}", node.admin));
+    let restore = async |node: &mut Machine, name: &str| {
+        node.end(Process::sigkill).await;
+        node.wipe();
+        sh(&format!("waystation restore {name} --data-dir {}", node.path("").display()));
+        node.start().await;
+    };
+    let mut sender = TestMailbox::plain(full.public(), &id('a')).await;
+    for number in 0..20 {
+        sender.store(&number.to_string(), &id('b'), &[number; BODY]).await;
+    }
+    back_up(&full, "node-1-monday.tar");
+    back_up(&roomy, "early.tar");
+    full.end(Process::sigterm).await;
+    full.start_with(CURRENT, &[STORAGE, THRESHOLD]).await;
+    metric_is(full.public(), "waystation_mailbox_blobs", |blobs| blobs == BLOBS_KEPT as f64).await;
+    let has_arrival = |line: &str| line.starts_with("node-1 run ") && line.split(' ').count() > 6;
+    until("the arrival is known", || fs::read_to_string(full.path("known_stores")).unwrap().lines().any(has_arrival))
+        .await;
+    back_up(&roomy, "late.tar");
+    restore(&mut roomy, "late.tar").await;
+    full.finds_no_loss_of(&roomy).await;
+
+    restore(&mut roomy, "early.tar").await;
+    for node in [&full, &roomy] {
+        node.losses_are(&[("data_lost", "node-1")]).await;
+        assert_eq!(node.answers().await[0], "unavailable");
+    }
+
+    let (_, block) = include_str!("../../../docs/backups.md").split_once("never had:\n\n   ```sh\n").unwrap();
+    let commands: Vec<_> = block.split("```").next().unwrap().split("&&").map(str::trim).collect();
+    let [unpack, clean, start, _wait, evacuate] = commands[..] else { panic!("{commands:?}") };
+    sh(&format!("{unpack} && {clean}"));
+    assert_eq!(start, "{ RELAY_NODE_ID=rescue-1 RELAY_DATA_DIR=rescue waystation & }");
+    let rescue = folder.path().join("rescue");
+    spare.start_with(CURRENT, &[("RELAY_NODE_ID", "rescue-1"), ("RELAY_DATA_DIR", rescue.to_str().unwrap())]).await;
+    printed(spare.admin, &evacuate.split(' ').skip(2).collect::<Vec<_>>()).await;
+    printed(full.admin, &["dismiss", roomy.name()]).await;
+    until_async("backlogs are complete", async || full.answers().await[0] == "complete").await;
+    let (blobs, _) = Application::open(full.public(), handshake(&id('b'))).await.backlog().await;
+    assert_eq!(Vec::from_iter(blobs.iter().map(|blob| blob[0])), Vec::from_iter(0..20));
 }
 
 #[tokio::test]

@@ -1,6 +1,8 @@
 //! Offload of blobs to a federated cluster: when it happens, which blobs move, and that each is delivered once.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::json;
 use waystation::cluster::proto::frame::Body;
@@ -19,7 +21,7 @@ use crate::support::offload::{
     BLOBS_KEPT, BODY, HUGE_STORAGE, NO_REBALANCING, STORAGE, THRESHOLD, ZERO_THRESHOLD, acknowledge, blobs, fill,
     knows_of, numbers, read,
 };
-use crate::support::{TestMailbox, TestNode, id, until, until_async};
+use crate::support::{TestMailbox, TestNode, id, on_disk, until, until_async};
 
 #[apply(on_both_backends)]
 #[tokio::test]
@@ -288,4 +290,40 @@ async fn a_client_that_accepts_hints_gets_them_after_its_blobs_instead_of_moved_
     let mut recipient = TestMailbox::with(us.public, &asks).await;
     recipient.settle().await;
     recipient.settle().await;
+}
+
+#[tokio::test]
+async fn a_cluster_is_asked_about_all_offloaded_blobs_at_once_and_answers_for_all_its_stores() {
+    let there = vec![HUGE_STORAGE, ZERO_THRESHOLD, NO_REBALANCING];
+    let regions = federated_clusters_with(&[1, 2], &[STORAGE], &[vec![ZERO_THRESHOLD], there]).await;
+    let (us, eu) = (&regions[0][0], &regions[1]);
+    let (federation, lone) = (FakeFederation::transparent(us), Arc::new(AtomicBool::new(false)));
+    let has_asked = lone.clone();
+    federation.fail(move |body| {
+        has_asked.fetch_or(matches!(body, Body::MailKnown(known) if known.mailboxes.is_empty()), Ordering::Relaxed);
+        false
+    });
+    let mut sender = TestMailbox::plain(us.public, &id('a')).await;
+    for recipient in ['b', 'c', 'd', 'e'] {
+        sender.store("m", &id(recipient), &[7; BODY]).await;
+    }
+    let hinted = &us.node().metrics.offload.hints;
+    until("all have moved", || hinted.get() == 4).await;
+    for recipient in ['b', 'c', 'd'] {
+        let mut recipient = TestMailbox::quiet(eu[0].public, &id(recipient)).await;
+        let seen = read(&mut recipient, 1).await;
+        acknowledge(&mut recipient, &seen).await;
+    }
+    until("one is left", || hinted.get() == 1).await;
+    assert!(!lone.load(Ordering::Relaxed), "it was asked about a single mailbox");
+}
+
+#[tokio::test]
+async fn blobs_on_disk_are_not_offloaded_into_memory() {
+    let disk = tempfile::tempdir().unwrap();
+    let here = [&on_disk(disk.path())[..], &[ZERO_THRESHOLD]].concat();
+    let (us, eu) = two_clusters(&[STORAGE], [&here, &[HUGE_STORAGE, ("RELAY_STORAGE_BACKEND", "memory")]]).await;
+    fill(&us, 0, 1).await;
+    until("the offer is refused", || count(&us.node().metrics.offload.refused_there, "closed") > 0).await;
+    assert_eq!((blobs(&us), blobs(&eu)), (1, 0));
 }

@@ -184,7 +184,6 @@ async fn a_blob_acknowledged_while_its_node_is_unreachable_is_not_delivered_agai
     nodes[0].view_is(1).await;
     recipient.acknowledge(&blob, "ReceivedByRecipient").await;
     recipient.settle().await;
-    // With this session, the node forgets that the acknowledgment is pending.
     recipient.close().await;
     heal(&nodes).await;
     sender.store("n", &id('b'), b"y").await;

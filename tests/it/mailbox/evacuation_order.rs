@@ -33,9 +33,9 @@ fn lose_announcements(node: &TestNode) {
 async fn three_nodes() -> Vec<TestNode> {
     let nodes = TestNode::cluster(3, &[]).await;
     all_settle(&nodes).await;
-    // Blobs are moved only to a node whose clock is known, so failing the query for its time rules this node out.
+    // Blobs are moved only to a node that says how full it is.
     mailbox_frames(&nodes[0], |_, body| match body {
-        Body::MailPurge(_) => Verdict::Reply(reply::Body::Failed("as the test wants it".to_owned())),
+        Body::MailCopies(_) => Verdict::Reply(reply::Body::Failed("as the test wants it".to_owned())),
         _ => Verdict::Pass,
     });
     nodes

@@ -4,6 +4,7 @@
 //! Tests without `on_both_backends` are about blobs that only one node of a cluster has, which a shared store rules out.
 
 use tempfile::TempDir;
+use waystation::cluster::replicated_records::SharedKind;
 use waystation::domain::mailbox::{BlobId, MessageKey, Stamp};
 use waystation::platform::time::now;
 
@@ -12,7 +13,7 @@ use crate::support::cluster::{all_meet, heal, split};
 use crate::support::federation::{federated_clusters_by_proxy, is_federated};
 use crate::support::mailbox::{deliver_from_second, expect_only_new};
 use crate::support::metrics::{count, counter_is};
-use crate::support::{Process, TestMailbox, TestNode, id, on_disk, until};
+use crate::support::{Process, TestMailbox, TestNode, id, on_disk, until, until_async};
 
 /// Most tombstones of one mailbox that a node writes for messages which it has not delivered.
 const TOMBSTONE_QUOTA: u64 = 4096;
@@ -187,4 +188,53 @@ async fn a_long_backlog_that_is_acknowledged_while_its_holder_is_unreachable_goe
     recipient.settle().await;
     heal(&nodes).await;
     counter_is(|| nodes[1].count_blobs(), 0).await;
+}
+
+#[tokio::test]
+async fn an_acknowledgment_outlives_its_session_and_a_restart_of_its_node() {
+    let folder = TempDir::new().unwrap();
+    let cluster = "an-owed-acknowledgment";
+    let holder = TestNode::named("holder", cluster, "", &[]).await;
+    let seed = holder.gossip().to_string();
+    let start = async || TestNode::named("first", cluster, &seed, &on_disk(folder.path())).await;
+    let mut nodes = vec![start().await, holder];
+    all_meet(&nodes).await;
+    let mut sender = TestMailbox::plain(nodes[1].public, &id('a')).await;
+    sender.store("m", &id('b'), b"x").await;
+    let mut recipient = TestMailbox::plain(nodes[0].public, &id('b')).await;
+    let blob = recipient.expect_blob(b"x").await;
+    sender.expect_status("m", "Delivered").await;
+    nodes[0].block(&nodes[1]);
+    nodes[0].view_is(1).await;
+    recipient.acknowledge(&blob, "ReceivedByRecipient").await;
+    recipient.settle().await;
+    recipient.close().await;
+    nodes.remove(0).stop().await;
+    let first = start().await;
+    sender.expect_status("m", "ReceivedByRecipient").await;
+    assert_eq!(nodes[0].count_blobs(), 0);
+    until_async("nothing is owed", async || owed(&first).await + owed(&nodes[0]).await == 0).await;
+}
+
+async fn owed(node: &TestNode) -> usize {
+    node.node().cluster.records.ids_here(SharedKind::Tombstone, "owed/", 9).await.unwrap().len()
+}
+
+#[apply(on_both_backends)]
+#[tokio::test]
+async fn a_cluster_that_was_down_gets_the_acknowledgment_of_a_recipient_that_has_left() {
+    let (regions, proxies) = federated_clusters_by_proxy(&[1, 1], &[]).await;
+    let (us, eu) = (&regions[0][0], &regions[1][0]);
+    TestMailbox::plain(eu.public, &id('a')).await.store("m", &id('b'), b"x").await;
+    let mut recipient = TestMailbox::plain(us.public, &id('b')).await;
+    let blob = recipient.expect_blob(b"x").await;
+    proxies[1].disconnect();
+    is_federated(us, 0).await;
+    recipient.acknowledge(&blob, "Delivered").await;
+    recipient.settle().await;
+    recipient.close().await;
+    assert_eq!(owed(us).await, 1);
+    proxies[1].move_to(eu.node().federated.unwrap());
+    counter_is(|| eu.count_blobs(), 0).await;
+    until_async("nothing is owed", async || owed(us).await == 0).await;
 }

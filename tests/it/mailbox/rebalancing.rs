@@ -1,16 +1,23 @@
 //! A node that fills up moves blobs to the emptier nodes of its cluster.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use futures::FutureExt;
 use tokio::sync::oneshot;
-use waystation::cluster::proto::{MailMoveOutcome, MailMoved};
+use waystation::cluster::proto::{MailMoveOutcome, MailMoved, frame::Body};
+use waystation::domain::mailbox::MailboxKey;
 
+use crate::support::application::{Application, handshake};
 use crate::support::cluster::{all_meet, all_settle, heal, kill, split};
 use crate::support::federation::two_clusters;
-use crate::support::intercept::next_move;
+use crate::support::intercept::{Verdict, mailbox_frames, next_move, tell_time};
+use crate::support::metrics::count;
 use crate::support::offload::{
-    BLOBS_KEPT, BODY, HUGE_STORAGE, NO_REBALANCING, STORAGE, THRESHOLD, acknowledge, blobs, fill, knows_of, read,
+    BLOBS_KEPT, BODY, HUGE_STORAGE, NO_REBALANCING, STORAGE, THRESHOLD, ZERO_THRESHOLD, acknowledge, blobs, fill,
+    knows_of, read,
 };
-use crate::support::{TestMailbox, TestNode, id, until, until_async};
+use crate::support::{TestMailbox, TestNode, id, on_disk, until, until_async};
 
 /// A store that one sender may fill, with [`CAPACITY`] blobs.
 const SMALL: [(&str, &str); 3] = [STORAGE, ("RELAY_FAIR_SHARING", "false"), ("RELAY_MAX_SENDER_SHARE", "1")];
@@ -78,32 +85,113 @@ async fn the_sender_of_a_moved_blob_gets_its_receipt() {
 }
 
 #[tokio::test]
-async fn later_blobs_wait_while_the_node_with_the_earlier_ones_is_away() {
+async fn later_blobs_are_delivered_while_the_node_with_the_earlier_ones_is_away() {
     let nodes = spread().await;
+    until("the node is expected", || {
+        nodes[0].node().membership.published_stores().iter().all(|published| !published.text.is_empty())
+    })
+    .await;
     split(&nodes).await;
-    let mut recipient = TestMailbox::quiet(nodes[0].public, &id('b')).await;
-    recipient.settle().await;
+    let mut recipient = Application::open(nodes[0].public, handshake(&id('b'))).await;
+    let (kept, gap) = recipient.backlog().await;
+    let moved = 30 - BLOBS_KEPT as u8;
+    assert_eq!((Vec::from_iter(kept.iter().map(|blob| blob[0])), &*gap), (Vec::from_iter(moved..30), "unavailable"));
     heal(&nodes).await;
-    expect_in_order(&mut recipient, 30).await;
+    for number in 0..moved {
+        recipient.expect_blob(&[number; BODY]).await;
+    }
 }
 
 #[tokio::test]
-async fn a_second_target_waits_for_the_earlier_blobs_at_the_first() {
+async fn blobs_return_to_a_node_that_has_become_empty() {
+    let nodes = TestNode::cluster(2, &[STORAGE, THRESHOLD]).await;
+    all_settle(&nodes).await;
+    fill(&nodes[0], 0, 5).await;
+    let peak = async |node: &TestNode, recipient| {
+        let mut sender = TestMailbox::plain(node.public, &id('c')).await;
+        for number in 0..BLOBS_KEPT {
+            sender.store(&number.to_string(), &id(recipient), &[0; BODY]).await;
+        }
+    };
+    peak(&nodes[0], 'd').await;
+    until("the old blobs have moved", || (blobs(&nodes[0]), blobs(&nodes[1])) == (BLOBS_KEPT, 5)).await;
+    let mut present = TestMailbox::quiet(nodes[0].public, &id('d')).await;
+    let seen = read(&mut present, BLOBS_KEPT as usize).await;
+    acknowledge(&mut present, &seen).await;
+    peak(&nodes[1], 'e').await;
+    until("they are back", || (blobs(&nodes[0]), blobs(&nodes[1])) == (5, BLOBS_KEPT)).await;
+    expect_in_order(&mut TestMailbox::quiet(nodes[1].public, &id('b')).await, 5).await;
+}
+
+#[tokio::test]
+async fn a_sender_gets_no_more_than_its_share_of_a_mailbox_at_the_new_node() {
+    let limit = ("RELAY_MAX_BLOBS_PER_USER", "8");
+    let nodes = TestNode::start(&[STORAGE, ZERO_THRESHOLD]).await.joined_by(1, &[HUGE_STORAGE, limit]).await;
+    fill(&nodes[0], 0, 10).await;
+    let refused = &nodes[0].node().metrics.offload.refused_there;
+    until("the rest is refused", || count(refused, "mailbox_full") >= 6 && blobs(&nodes[0]) == 6).await;
+    assert_eq!(blobs(&nodes[1]), 4);
+    let mut another = TestMailbox::plain_from(nodes[1].public, &id('c'), [127, 0, 0, 2].into()).await;
+    another.store("m", &id('b'), b"x").await;
+}
+
+#[tokio::test]
+async fn a_neighbour_that_has_stalled_is_passed_over() {
+    let nodes = TestNode::start(&SMALL).await.joined_by(2, &[HUGE_STORAGE]).await;
+    // This makes the other neighbour the first choice.
+    TestMailbox::plain(nodes[2].public, &id('c')).await.store("m", &id('d'), &[0; BODY]).await;
+    next_move(&nodes[1], |_| std::future::pending().boxed());
+    let mut sender = TestMailbox::plain(nodes[0].public, &id('a')).await;
+    for number in 0..CAPACITY + 20 {
+        assert!(is_stored(&mut sender, number).await, "blob {number}");
+    }
+    expect_in_order(&mut TestMailbox::quiet(nodes[0].public, &id('b')).await, CAPACITY + 20).await;
+}
+
+#[tokio::test]
+async fn blobs_on_disk_move_to_another_disk_although_a_node_in_memory_is_emptier() {
+    let disks = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let first = TestNode::start(&[&on_disk(disks[0].path())[..], &[STORAGE, THRESHOLD]].concat()).await;
+    let second = first.join(&[&on_disk(disks[1].path())[..], &[STORAGE]].concat()).await;
+    let in_memory = first.join(&[HUGE_STORAGE, ("RELAY_STORAGE_BACKEND", "memory")]).await;
+    let nodes = [first, second, in_memory];
+    all_meet(&nodes).await;
+    all_settle(&nodes).await;
+    fill(&nodes[0], 0, 12).await;
+    until("the oldest blobs have moved", || blobs(&nodes[0]) == BLOBS_KEPT).await;
+    assert_eq!(nodes[0].node().mailbox.evacuate(|_| {}).await.unwrap(), 0);
+    assert_eq!((blobs(&nodes[1]), blobs(&nodes[2])), (12, 0));
+}
+
+#[tokio::test]
+async fn an_evacuation_to_a_clock_that_is_ahead_keeps_the_order_of_blobs_that_had_moved() {
     let mut nodes = spread().await;
-    nodes.insert(0, nodes[0].join(&[HUGE_STORAGE]).await);
+    nodes.push(nodes[0].join(&[HUGE_STORAGE]).await);
+    tell_time(&nodes[2], 20);
     all_meet(&nodes).await;
-    // The first target is out of reach, so the next blobs go to the new node, which is now the first of the list.
-    nodes[1].block(&nodes[2]);
-    nodes[1].links_are(1).await;
-    fill(&nodes[1], 30, 5).await;
-    until("five more blobs have moved", || blobs(&nodes[0]) == 5).await;
-    nodes[1].unblock(&nodes[2]);
-    all_meet(&nodes).await;
-    split(&nodes).await;
-    let mut recipient = TestMailbox::quiet(nodes[0].public, &id('b')).await;
-    recipient.settle().await;
-    heal(&nodes).await;
-    expect_in_order(&mut recipient, 35).await;
+    nodes[1].node().mailbox.drain();
+    assert_eq!(nodes[1].node().mailbox.evacuate(|_| {}).await.unwrap(), 0);
+    expect_in_order(&mut TestMailbox::quiet(nodes[0].public, &id('b')).await, 30).await;
+}
+
+#[tokio::test]
+async fn nobody_asks_about_moved_blobs_while_they_wait() {
+    let interval = ("RELAY_FEDERATION_CAPACITY_INTERVAL", "1");
+    let nodes = TestNode::start(&[STORAGE, THRESHOLD, interval]).await.joined_by(1, &[HUGE_STORAGE]).await;
+    let asked = Arc::new(AtomicBool::new(false));
+    let is_asked = asked.clone();
+    mailbox_frames(&nodes[1], move |_, body| {
+        is_asked.fetch_or(matches!(body, Body::MailKnown(_)), Ordering::Relaxed);
+        Verdict::Pass
+    });
+    fill(&nodes[0], 0, 30).await;
+    until("the oldest blobs have moved", || blobs(&nodes[0]) == BLOBS_KEPT).await;
+    // A purge has the forwarding entries read, which sets this gauge.
+    let hints = &nodes[0].node().metrics.offload.hints;
+    hints.set(1);
+    nodes[0].node().mailbox.purge_everywhere(MailboxKey::blobs("another")).await.unwrap();
+    until("the entries have been read", || hints.get() == 0).await;
+    assert!(!asked.load(Ordering::Relaxed));
 }
 
 #[tokio::test]

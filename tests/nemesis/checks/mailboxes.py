@@ -133,10 +133,12 @@ class Blobs:
             return
         connection = (send["box"], send["session"])
         newest = self._newest.get(connection, send)
-        if newest["t"] > send["t"]:
-            yield self._finding("order of one sender broken", delivery, f"came after {newest['blob']}")
+        if newest["t"] <= send["t"]:
+            # Blobs that have moved to a store are overtaken while that store is out of reach.
+            if not (self._run.moves_blobs and self._run.had_outage(delivery["t"])):
+                self._newest[connection] = send
         else:
-            self._newest[connection] = send
+            yield self._finding("order of one sender broken", delivery, f"came after {newest['blob']}")
 
     def check_arrival(self, blob):
         stored, delivery = self.stored[blob], self._first_delivery.get(blob)

@@ -53,6 +53,7 @@ class Run:
         self.of = group_by("is", sorted(events, key=lambda event: event["t"]))
         setup = self.of["setup"][0]
         self.setup, self.skew, self.database_cluster = setup["setup"], setup["skew"], setup.get("database_cluster")
+        self.moves_blobs = setup.get("small_stores", False)
         self.is_federation = self.setup == "federation"
         self.has_two_databases = self.setup == "two-postgres"
         self.uses_library = bool(self.of["library"])
@@ -85,6 +86,10 @@ class Run:
         """The faults in effect in this time, or up to `aftermath` seconds before it. That is `settle` by default."""
         aftermath = self.settle if aftermath is None else aftermath
         return [fault for fault in self.faults if fault.began <= till and since <= fault.over + aftermath]
+
+    def had_outage(self, at: float) -> bool:
+        """Whether a store may have been out of reach at this time."""
+        return any(fault.name not in PLANNED for fault in self.faults_between(at, at))
 
     def uses_database(self, node: str) -> bool:
         return self.setup == "postgres" or self.cluster_of.get(node, "") == self.database_cluster

@@ -236,7 +236,8 @@ class Testbed:
         self._add_first_nodes()
         if self.plan.users:
             self._write_history()
-        self.history.note("setup", setup=self._family(), skew=self.plan.skew, database_cluster=self.database_cluster)
+        stores = {"database_cluster": self.database_cluster, "small_stores": self.plan.small_stores}
+        self.history.note("setup", setup=self._family(), skew=self.plan.skew, **stores)
         for node in self.nodes:
             self.start(node)
         if not self.becomes_whole(60):

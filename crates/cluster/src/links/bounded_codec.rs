@@ -164,7 +164,7 @@ mod tests {
         let hints = |count| {
             replied(reply::Body::MailHinted(MailHinted { hints: vec![Default::default(); count], clusters: vec![] }))
         };
-        let known = |count| batch(Body::MailKnown(MailKnown { mailbox: Bytes::new(), messages: vec![7; count] }));
+        let known = |count| batch(Body::MailKnown(MailKnown { messages: vec![7; count], ..MailKnown::default() }));
         for (name, few, many) in [
             ("names", reads(&owners(1)), reads(&owners(101))),
             ("hints", reads(&hints(1)), reads(&hints(101))),

@@ -1,190 +1,107 @@
-//! Exchanges acknowledgments with the clusters and nodes that store moved blobs: forwards those made here, and fetches
-//! those made there.
+//! Ends the forwarding entries of moved blobs.
+//!
+//! An entry that gets an acknowledgment or a purge passes that on to wherever the blob is now, and becomes a tombstone.
+//! A store of this cluster is never asked what has become of a blob. Its entry only has to catch retries and
+//! acknowledgments that race with the move, so it ends when the blob is too old for either.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::{StreamExt, stream};
+use futures::future::try_join_all;
 use tokio::time::Instant;
 
 use super::Acks;
-use crate::ClusterName;
+use super::owed::PARALLEL;
 use crate::local_store::Target;
-use crate::nodes::{Ack, ack_result, convert, unexpected_reply};
+use crate::nodes::Ack;
 use crate::session::Receipts;
 use waystation_cluster::index::Topic;
-use waystation_cluster::links::{AskError, LinkRefused};
-use waystation_cluster::proto::{frame::Body, reply};
 use waystation_domain::mailbox::{MailboxKey, MessageKey};
 use waystation_store::{ForwardingEntry, MAX_MESSAGES, StoreError};
 
-/// Timeout for a request to a federated cluster.
-const FORWARD_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// Maximum number of concurrent requests to one destination, one for each mailbox.
-const MAX_CONCURRENT: usize = 16;
-
-/// An acknowledged message and its mailbox.
-type AckedMessage = (MailboxKey, MessageKey);
+/// The least age of a blob at which its entry for a store of this cluster ends. A push is over by then.
+const MIN_AGE: Duration = Duration::from_hours(24);
 
 impl Acks {
-    /// Forwards the acknowledgment of a moved blob to the cluster or node that stores it. The acknowledgment is already
-    /// durable here.
+    /// Forwards the acknowledgment of a moved blob in the background. It is already durable in the blob's entry.
     pub(super) fn forward(self: &Arc<Self>, ack: Ack<'_>, destination: Bytes) {
         let Ack { mailbox, message, receipts, author } = ack;
         let (this, author) = (self.clone(), author.cloned());
-        // If this fails, the next exchange repeats it.
         self.context.until_stopped(async move {
-            if this.forward_one(&destination, Ack { mailbox, message, receipts, author: author.as_ref() }).await.is_ok()
-                && let Err(error) = this.end_forwarding(vec![(mailbox, message)]).await
-            {
-                this.context.store_failed("forward", &error);
-            }
+            let passed = this.pass_on(&destination, Ack { mailbox, message, receipts, author: author.as_ref() }).await;
+            passed.unwrap_or_else(|error| this.context.store_failed("forward", &error));
         });
     }
 
-    /// Exchanges acknowledgments for all blobs that were moved to a federated cluster, or to other nodes of this one
-    /// (`None`), until it stops answering. Records of acknowledged messages are replaced by tombstones.
-    pub async fn exchange(&self, cluster: Option<&ClusterName>) -> Result<(), StoreError> {
-        let destination = cluster.map(|cluster| Target::Cluster(cluster.clone()).encode()).unwrap_or_default();
-        let mut after = None;
-        let mut open = 0_i64;
-        let silent = AtomicBool::new(false);
+    /// Reads all forwarding entries, counts those for federated clusters, and passes on the acknowledgments that purges
+    /// or crashes have left in them. With `ends_old`, it also deletes the old entries for stores of this cluster.
+    pub async fn review_entries(&self, ends_old: bool) -> Result<(), StoreError> {
+        let (mut after, mut abroad, max_age) = (None, 0, self.context.config.dedup_memory.max(MIN_AGE));
         loop {
-            let begun = Instant::now();
-            let part = self.store.blobs.forwarding_entries(None, after, MAX_MESSAGES, self.context.moment()).await?;
-            let Some((mailbox, entry)) = part.last() else { break };
+            let (begun, at) = (Instant::now(), self.context.moment());
+            let page = self.store.blobs.forwarding_entries(None, after, MAX_MESSAGES, at).await?;
+            let Some((mailbox, entry)) = page.last() else { break };
             after = Some((*mailbox, entry.id.message()));
-            let abroad = part.iter().filter(|(_, entry)| Target::cluster_in(&entry.destination).is_some()).count();
-            let acked = self.exchange_part(&destination, part, &silent).await;
-            open += (abroad - cluster.map_or(0, |_| acked.len())) as i64;
-            self.end_forwarding(acked).await?;
-            if silent.load(Ordering::Relaxed) {
-                return Ok(());
+            let (mut pending, mut old) = (Vec::new(), Vec::new());
+            for (mailbox, entry) in page {
+                match entry.ack_pending {
+                    // The purge reaches the destination by itself, and its client is told how much it deleted there.
+                    true if self.purges.is_recent(&mailbox) => self.store.moves.set_changed(),
+                    true => pending.push((mailbox, entry)),
+                    false if Target::cluster_in(&entry.destination).is_some() => abroad += 1,
+                    false if ends_old && at.now.since(entry.id.time()) > max_age => {
+                        old.push((mailbox, entry.id.message()));
+                    }
+                    false => {}
+                }
+            }
+            if !old.is_empty() {
+                self.store.blobs.end_forwarding(old, at, Duration::ZERO).await?;
             }
             self.context.cluster.rows.pace.rest(begun).await;
+            for some in pending.chunks(PARALLEL) {
+                try_join_all(some.iter().map(|(mailbox, entry)| self.pass_on_entry(*mailbox, entry))).await?;
+            }
         }
-        self.context.metrics.offload.hints.set(open);
+        self.context.metrics.offload.hints.set(abroad);
         Ok(())
     }
 
-    /// Returns the messages at a destination that are known to be acknowledged on both sides.
-    async fn exchange_part(
-        &self,
-        destination: &Bytes,
-        part: Vec<(MailboxKey, ForwardingEntry)>,
-        silent: &AtomicBool,
-    ) -> Vec<AckedMessage> {
-        let mut asked: BTreeMap<(bool, MailboxKey), Vec<MessageKey>> = BTreeMap::new();
-        let cluster = Target::cluster_in(destination);
-        for (mailbox, entry) in part.into_iter().filter(|(_, entry)| Target::cluster_in(&entry.destination) == cluster)
-        {
-            asked.entry((entry.ack_pending, mailbox)).or_default().push(entry.id.message());
-        }
-        let asked = asked.into_iter().map(|((ack_pending, mailbox), messages)| async move {
-            let (acked, is_silent) = match ack_pending {
-                // A destination that did not answer one request is not asked again in this pass.
-                _ if silent.load(Ordering::Relaxed) => return stream::iter(Vec::new()),
-                // The purge reaches the destination by itself, and its client is told how many blobs it deleted there.
-                true if self.purges.is_recent(&mailbox) => return stream::iter(Vec::new()),
-                true => self.forward_each(destination, messages.into_iter().map(|message| (mailbox, message))).await,
-                false => match self.fetch(destination, mailbox, messages).await {
-                    Ok(acked) => (acked.into_iter().map(|message| (mailbox, message)).collect(), false),
-                    // An error concerns only these messages; requests for others may succeed.
-                    Err(error) => (Vec::new(), error.is_silence()),
-                },
-            };
-            silent.fetch_or(is_silent, Ordering::Relaxed);
-            stream::iter(acked)
-        });
-        stream::iter(asked).buffer_unordered(MAX_CONCURRENT).flatten().collect().await
+    async fn pass_on_entry(&self, mailbox: MailboxKey, entry: &ForwardingEntry) -> Result<(), StoreError> {
+        let message = entry.id.message();
+        let author = self.author_of(mailbox, message).await?;
+        let ack = Ack { mailbox, message, receipts: Receipts::None, author: author.as_ref() };
+        self.pass_on(&entry.destination, ack).await
     }
 
-    /// Forwards acknowledgments to a destination until it stops answering. Returns the confirmed messages, and whether
-    /// it stopped answering.
-    pub async fn forward_each(
-        &self,
-        destination: &Bytes,
-        messages: impl Iterator<Item = AckedMessage>,
-    ) -> (Vec<AckedMessage>, bool) {
-        let mut confirmed = Vec::new();
-        for (mailbox, message) in messages {
-            let forwarded = match self.author_of(mailbox, message).await {
-                Ok(author) => {
-                    let ack = Ack { mailbox, message, receipts: Receipts::None, author: author.as_ref() };
-                    self.forward_one(destination, ack).await
-                }
-                Err(error) => Err(AskError::Failed(error.to_string())),
-            };
-            match forwarded {
-                Ok(()) => confirmed.push((mailbox, message)),
-                Err(error) if error.is_silence() => return (confirmed, true),
-                // The error concerns this message only.
-                Err(error) => tracing::debug!(%error, "could not forward acknowledgment of a moved blob; will retry"),
-            }
-        }
-        (confirmed, false)
-    }
-
-    async fn forward_one(&self, destination: &Bytes, ack: Ack<'_>) -> Result<(), AskError> {
-        let failed = |error: StoreError| AskError::Failed(error.to_string());
-        // The author had no right to the mailbox, so the other store must keep the blob for the key that owns the name.
-        if self.is_void(ack.author).await.map_err(failed)? {
-            return Ok(());
-        }
-        match Target::cluster_in(destination) {
-            Some(cluster) => ack_result(self.ask(&cluster, ack.request()).await).map(drop),
-            // The blob is on another node of this cluster. If no live node knew the message, that one may be away.
-            None => {
+    /// Sends an entry's acknowledgment to its destination, or else owes it, and then ends the entry.
+    async fn pass_on(&self, destination: &[u8], ack: Ack<'_>) -> Result<(), StoreError> {
+        let unconfirmed = match Target::decode(destination) {
+            // The author had no right to the mailbox, so the blob is kept for the key that owns the name.
+            _ if self.is_void(ack.author).await? => Vec::new(),
+            Some(cluster @ Target::Cluster(_)) => Vec::from_iter(self.send(&cluster, ack).await.err().map(|_| cluster)),
+            // The blob may have moved on within this cluster, so all stores are told.
+            first => {
                 let confirmed = self.nodes.acknowledge_in_cluster(ack).await;
-                let is_away = !confirmed.result.is_known()
-                    && !self.unconfirmed_stores(&confirmed).await.map_err(failed)?.is_empty();
-                confirmed.by_all(&self.nodes.other_stores())?;
-                if is_away { Err(AskError::Failed("a node that may have the blob is away".to_owned())) } else { Ok(()) }
+                let is_first = |store: &_| first.as_ref().and_then(Target::store) == Some(store);
+                let is_done = confirmed.result.is_known() && confirmed.stores.iter().any(is_first);
+                let stores = if is_done { Vec::new() } else { self.unconfirmed_stores(&confirmed).await? };
+                stores.into_iter().filter(|it| is_first(it) || self.nodes.is_expected(it)).map(Target::Store).collect()
             }
-        }
-    }
-
-    /// Asks a federated cluster, or the other stores of this one, which of these messages are acknowledged there.
-    async fn fetch(
-        &self,
-        destination: &Bytes,
-        mailbox: MailboxKey,
-        messages: Vec<MessageKey>,
-    ) -> Result<Vec<MessageKey>, AskError> {
-        let Some(cluster) = Target::cluster_in(destination) else {
-            // The entries of a node that is being evacuated end with it.
-            if self.context.is_draining() {
-                return Ok(Vec::new());
-            }
-            return Ok(self.look_up_elsewhere(mailbox, &messages).await.acknowledged.into_iter().collect());
         };
-        match self.ask(&cluster, convert::known_request(mailbox, &messages)).await? {
-            reply::Body::MailDone(known) => {
-                let acked = convert::messages_from(&known.messages);
-                Ok(acked.into_iter().filter(|message| messages.contains(message)).collect())
-            }
-            _ => Err(unexpected_reply()),
+        if !unconfirmed.is_empty() {
+            self.write_tombstone(ack, &unconfirmed).await?;
         }
+        self.end_forwarding(vec![(ack.mailbox, ack.message)]).await
     }
 
-    async fn ask(&self, cluster: &ClusterName, body: Body) -> Result<reply::Body, AskError> {
-        self.context.federation().ok_or(LinkRefused::Gone)?.ask(cluster, None, body, FORWARD_TIMEOUT).await
-    }
-
-    async fn end_forwarding(&self, acked: Vec<AckedMessage>) -> Result<(), StoreError> {
-        if !acked.is_empty() {
-            let memory = self.context.config.dedup_memory;
-            self.store.blobs.end_forwarding(acked.clone(), self.context.moment(), memory).await?;
-            for (mailbox, _) in acked {
-                // A reading of the store may miss an entry that is replaced meanwhile.
-                self.store.list(Topic::Tombstones, mailbox);
-                self.store.moves.targets.invalidate(&mailbox);
-            }
-        }
+    /// Replaces the entries of acknowledged messages by tombstones.
+    pub async fn end_forwarding(&self, acked: Vec<(MailboxKey, MessageKey)>) -> Result<(), StoreError> {
+        let memory = self.context.config.dedup_memory;
+        self.store.blobs.end_forwarding(acked.clone(), self.context.moment(), memory).await?;
+        // A reading of the store may miss an entry that is replaced meanwhile.
+        acked.into_iter().for_each(|(mailbox, _)| self.store.list(Topic::Tombstones, mailbox));
         Ok(())
     }
 }
@@ -196,7 +113,7 @@ mod tests {
     use crate::parts::Parts;
     use crate::purges::Subject;
     use waystation_cluster::proto::MailAuthor;
-    use waystation_domain::mailbox::{Quota, SenderKey};
+    use waystation_domain::mailbox::{BlobId, Quota, SenderKey, Stamp};
     use waystation_domain::principal::Principal;
     use waystation_store::{ForwardedBlob, Mailboxes, MemoryMailboxes, MemoryRecords, NewBlob, Put, Records};
 
@@ -218,9 +135,29 @@ mod tests {
         }
         purges.purge(Subject::Mailbox(purged), None).await.unwrap();
         store.acknowledge(other, message).await.unwrap();
-        acks.exchange(None).await.unwrap();
+        acks.review_entries(false).await.unwrap();
         let open = async |mailbox| store.moved_blobs(mailbox, 1).await.unwrap().len();
         assert_eq!((open(purged).await, open(other).await), (1, 0));
+    }
+
+    #[tokio::test]
+    async fn only_the_entry_of_an_old_blob_in_this_cluster_ends_without_an_acknowledgment() {
+        let records: Arc<dyn Records> = Arc::new(MemoryRecords::new(1 << 20));
+        let blobs: Arc<dyn Mailboxes> = Arc::new(MemoryMailboxes::new());
+        let Parts { context, store, acks, .. } = Parts::new(context(records.clone()), &blobs, &records);
+        let (at, mailbox) = (context.moment(), MailboxKey::blobs("r"));
+        let entry = |name, days: u64, to: &Target| {
+            let stamp = Stamp::new((at.now.0 - days * 86_400_000) << 12).unwrap();
+            let id = BlobId::new(stamp, MessageKey::of("s", "r", name));
+            ForwardingEntry { expires: at.now.plus(MIN_AGE), id, ack_pending: false, destination: to.encode() }
+        };
+        let (near, far) = (Target::Store("near".parse().unwrap()), Target::Cluster(crate::ClusterName("far".into())));
+        let entries = [entry("old", 2, &near), entry("new", 0, &near), entry("abroad", 2, &far)];
+        blobs.import_forwarding_entries(entries.iter().map(|it| (mailbox, it.clone())).collect(), at).await.unwrap();
+        acks.review_entries(true).await.unwrap();
+        let left = store.moved_blobs(mailbox, 9).await.unwrap();
+        assert_eq!(entries.map(|entry| left.contains(&entry)), [false, true, true]);
+        assert_eq!(blobs.tombstones(None, 9, at).await.unwrap(), [], "the blob must not count as acknowledged");
     }
 
     #[tokio::test]

@@ -3,6 +3,7 @@
 
 mod fan_out;
 mod forward;
+mod owed;
 mod pauses;
 mod retries;
 mod tombstone_quota;
@@ -15,11 +16,12 @@ use tokio::sync::RwLock;
 
 use super::author;
 use super::context::Context;
-use super::local_store::LocalStore;
+use super::local_store::{LocalStore, Target};
 use super::nodes::{Ack, AckResult, Nodes};
 use super::purges::Purges;
 use super::session::Receipts;
 use waystation_cluster::proto::MailAuthor;
+use waystation_cluster::resync::Resync;
 use waystation_domain::ids::NodeRun;
 use waystation_domain::mailbox::{MailboxKey, MessageKey};
 use waystation_store::{Acked, StoreError};
@@ -30,7 +32,6 @@ use pauses::NodesBeforePause;
 pub use tombstone_quota::Requester;
 use tombstone_quota::TombstoneQuota;
 pub use tombstones::KnownMessages;
-pub use unreachable::Unconfirmed;
 
 pub struct Acks {
     context: Arc<Context>,
@@ -40,6 +41,8 @@ pub struct Acks {
     unresponsive: Unresponsive,
     before_pause: NodesBeforePause,
     quota: TombstoneQuota,
+    /// The stores and federated clusters that may be owed acknowledgments.
+    owed: Resync<Target>,
     /// Locks that keep the receipts `Delivered` and `ReceivedByRecipient` in order, striped by the first byte of the
     /// mailbox's key. A delivery mark holds a read lock until its receipts are sent.
     marking: [RwLock<()>; 256],
@@ -51,7 +54,17 @@ impl Acks {
         let quota = TombstoneQuota::new(context.config.ttl);
         let before_pause = NodesBeforePause::new(&context.cluster);
         let marking = std::array::from_fn(|_| RwLock::default());
-        Arc::new(Self { context, store, nodes, purges, unresponsive, before_pause, quota, marking })
+        Arc::new(Self {
+            context,
+            store,
+            nodes,
+            purges,
+            unresponsive,
+            before_pause,
+            quota,
+            owed: Resync::default(),
+            marking,
+        })
     }
 
     /// Whether this node's store must ignore an author's acknowledgments, because it binds the author's name to another
@@ -100,8 +113,9 @@ impl Acks {
         }
     }
 
-    /// Asks a node as often as others again, because its link is new.
+    /// Asks a node as often as others again, because its link is new, and sends it what it is owed.
     pub fn link_up(&self, run: &NodeRun) {
+        self.nodes.store_of(&run.node).into_iter().for_each(|store| self.send_owed_to(Target::Store(store)));
         self.unresponsive.remove(run);
         self.before_pause.unresponsive.remove(run);
     }

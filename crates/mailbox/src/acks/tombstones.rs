@@ -12,6 +12,7 @@ use prost::Message;
 use tokio::time::Instant;
 
 use super::Acks;
+use crate::local_store::Target;
 use crate::nodes::{Ack, Remote, convert};
 use waystation_cluster::index::Topic;
 use waystation_cluster::proto::{MailAuthor, MailDone, SharedRecord, reply};
@@ -77,7 +78,7 @@ impl Acks {
 
     /// Looks up messages in the other stores. A copy may be delivered twice if a live node or its database does not
     /// answer.
-    pub(super) async fn look_up_elsewhere(&self, mailbox: MailboxKey, messages: &[MessageKey]) -> KnownMessages {
+    async fn look_up_elsewhere(&self, mailbox: MailboxKey, messages: &[MessageKey]) -> KnownMessages {
         let ask = |run: NodeRun| {
             let question = convert::known_request(mailbox, messages);
             async move {
@@ -162,13 +163,18 @@ impl Acks {
                 MessageState::Absent | MessageState::Forwarded if !has_tombstone => {}
                 // A void deletion does not count as an acknowledgment. The blob may have moved to another store, which
                 // still keeps it for the key that owns the name.
-                MessageState::Tombstone if self.is_void(self.author_of(mailbox, message).await?.as_ref()).await? => {}
+                MessageState::Tombstone if self.is_deletion_void(mailbox, message).await? => {}
                 MessageState::Absent | MessageState::Forwarded | MessageState::Live(_) | MessageState::Tombstone => {
                     found.acknowledged.insert(message);
                 }
             }
         }
         Ok(found)
+    }
+
+    /// Whether a message was deleted from this node's store by a client that had no right to the mailbox.
+    pub async fn is_deletion_void(&self, mailbox: MailboxKey, message: MessageKey) -> Result<bool, StoreError> {
+        self.is_void(self.author_of(mailbox, message).await?.as_ref()).await
     }
 
     /// Whether this node has a replicated tombstone of a message that is not void.
@@ -190,18 +196,14 @@ impl Acks {
 
     /// Returns the author of a message's deletion from this node's store. If the message has no tombstone record, this
     /// assumes that the latest purge deleted it. A wrong guess at worst causes a copy to be delivered again.
-    pub(super) async fn author_of(
-        &self,
-        mailbox: MailboxKey,
-        message: MessageKey,
-    ) -> Result<Option<MailAuthor>, StoreError> {
+    pub async fn author_of(&self, mailbox: MailboxKey, message: MessageKey) -> Result<Option<MailAuthor>, StoreError> {
         match self.context.cluster.records.fetch_here(SharedKind::Tombstone, &record_id(mailbox, message)).await? {
             Some(record) => Ok(author_in(record)),
             None => self.purges.last_author(mailbox).await,
         }
     }
 
-    fn tombstone(&self, Ack { mailbox, message, author, .. }: Ack<'_>) -> SharedRecord {
+    pub(super) fn tombstone(&self, Ack { mailbox, message, author, .. }: Ack<'_>) -> SharedRecord {
         SharedRecord {
             kind: SharedKind::Tombstone.into(),
             id: record_id(mailbox, message),
@@ -215,14 +217,16 @@ impl Acks {
         }
     }
 
-    /// Writes a replicated tombstone for a message whose copies at `holders` cannot be deleted now. Durable here on
-    /// return, and on the owners of the record unless an owner is live and does not answer. `holders` do not count as
-    /// owners.
-    pub async fn write_tombstone(&self, ack: Ack<'_>, holders: &[StoreId]) -> Result<(), StoreError> {
-        let record = self.tombstone(ack);
+    /// [Owes](super::owed) an acknowledgment to holders that cannot delete their copies now, and writes a replicated
+    /// tombstone, which prevents the delivery of these meanwhile. Durable here on return, and on the owners of the
+    /// tombstone unless an owner is live and does not answer. `holders` do not count as owners.
+    pub async fn write_tombstone(&self, ack: Ack<'_>, holders: &[Target]) -> Result<(), StoreError> {
+        self.owe(ack, holders).await?;
+        let (record, holders) =
+            (self.tombstone(ack), Vec::from_iter(holders.iter().filter_map(Target::store).cloned()));
         self.context.metrics.mailbox.tombstones_written.inc();
         let begun = Instant::now();
-        let store = || self.context.cluster.records.store_without(&record, holders);
+        let store = || self.context.cluster.records.store_without(&record, &holders);
         while !self.retry_after_pause(store, |_| false).await? && begun.elapsed() < WRITE_TIMEOUT {
             tokio::time::sleep(RETRY_DELAY).await;
         }

@@ -1,30 +1,13 @@
 //! Finds the stores that may have a copy of an acknowledged message and cannot be reached.
 
 use bytes::Bytes;
-use smallvec::SmallVec;
 
 use super::{Acks, Requester};
-use crate::local_store::store_in;
+use crate::local_store::{Target, store_in};
 use crate::nodes::Confirmed;
 use waystation_domain::ids::StoreId;
 use waystation_domain::mailbox::MailboxKey;
 use waystation_store::{Record, StoreError};
-
-/// Stores and federated clusters that may have a copy of an acknowledged message and have not confirmed the
-/// acknowledgment.
-#[derive(Debug, Default)]
-pub struct Unconfirmed {
-    /// Stores of this cluster. Some may have a live node by now.
-    pub stores: SmallVec<[StoreId; 2]>,
-    /// Whether there are federated clusters, too.
-    pub in_federation: bool,
-}
-
-impl Unconfirmed {
-    pub fn is_empty(&self) -> bool {
-        self.stores.is_empty() && !self.in_federation
-    }
-}
 
 impl Acks {
     /// Records which other stores are in the cluster now, for as long as blobs live that they may have.
@@ -60,31 +43,24 @@ impl Acks {
         mailbox: MailboxKey,
         confirmed: &Confirmed,
         by: Requester,
-    ) -> Result<Unconfirmed, StoreError> {
-        let stores = self.unconfirmed_stores(confirmed).await?;
-        let in_federation = !matches!(by, Requester::Cluster(_))
-            && self.context.all_clusters().iter().any(|cluster| !confirmed.clusters.contains(cluster));
-        let unconfirmed = Unconfirmed { stores, in_federation };
-        if unconfirmed.is_empty() {
-            return Ok(unconfirmed);
+    ) -> Result<Vec<Target>, StoreError> {
+        let stores = self.unconfirmed_stores(confirmed).await?.into_iter().map(Target::Store);
+        let mut clusters = self.context.all_clusters();
+        clusters.retain(|cluster| !matches!(by, Requester::Cluster(_)) && !confirmed.clusters.contains(cluster));
+        let unconfirmed: Vec<_> = stores.chain(clusters.into_iter().map(Target::Cluster)).collect();
+        if !unconfirmed.is_empty()
+            && let Err(exceeded) = self.quota.check(mailbox, by)
+        {
+            self.context.metrics.refuse(&self.context.metrics.mailbox.tombstones_refused, &exceeded, None);
+            return Ok(Vec::new());
         }
-        Ok(match self.quota.check(mailbox, by) {
-            Ok(()) => unconfirmed,
-            Err(exceeded) => {
-                self.context.metrics.refuse(&self.context.metrics.mailbox.tombstones_refused, &exceeded, None);
-                Unconfirmed::default()
-            }
-        })
+        Ok(unconfirmed)
     }
 
     /// Returns the other stores of this cluster, live or seen lately, that did not confirm. A store with a loss
     /// cannot confirm for the blobs that it may get back.
-    pub(super) async fn unconfirmed_stores(&self, confirmed: &Confirmed) -> Result<SmallVec<[StoreId; 2]>, StoreError> {
-        let stores = self.store.other_stores().await?;
-        Ok(stores
-            .into_iter()
-            .filter(|store| !confirmed.stores.contains(store))
-            .chain(self.nodes.lost_stores())
-            .collect())
+    pub(super) async fn unconfirmed_stores(&self, confirmed: &Confirmed) -> Result<Vec<StoreId>, StoreError> {
+        let stores = self.store.other_stores().await?.into_iter().filter(|store| !confirmed.stores.contains(store));
+        Ok(stores.chain(self.nodes.lost_stores()).collect())
     }
 }

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use smallvec::SmallVec;
 
 use super::{Connections, Request};
-use crate::acks::{Requester, Unconfirmed};
+use crate::acks::Requester;
 use crate::author;
+use crate::local_store::Target;
 use crate::nodes::{Ack, AckResult};
 use crate::session::{Holder, Location, MailboxKind, Outcome, PendingAck, Receipts, Session};
 use waystation_domain::address::AddressKey;
@@ -109,9 +109,8 @@ impl Connections {
             None => self.delete_unknown(session, mailbox, id, ack).await,
         };
         if !unconfirmed.is_empty() {
-            // The tombstone prevents delivery of the remaining copies when their nodes are back.
             let author = author::of(session, ack.kind);
-            let write = || self.acks.write_tombstone(Ack::new(mailbox, ack, author.as_ref()), &unconfirmed.stores);
+            let write = || self.acks.write_tombstone(Ack::new(mailbox, ack, author.as_ref()), &unconfirmed);
             self.retry(session, write).await;
         }
         if deleted == 0 {
@@ -128,9 +127,8 @@ impl Connections {
         mailbox: MailboxKey,
         mut ack: PendingAck,
         holders: &[Holder],
-    ) -> Option<(u64, Unconfirmed)> {
-        let (mut deleted, mut is_known) = (0, false);
-        let mut silent = SmallVec::<[Holder; 2]>::new();
+    ) -> Option<(u64, Vec<Target>)> {
+        let (mut deleted, mut is_known, mut silent) = (0, false, Vec::new());
         // One after the other: the sender gets receipts from the first that has the message, and none from the others.
         // This node is the first, so that its copy is not delivered again while another node does not answer.
         for holder in holders.iter().copied() {
@@ -139,7 +137,10 @@ impl Connections {
                 Holder::Other(_) => self.delete_at(session, holder, ack).await,
             };
             let Some(result) = result else {
-                silent.push(holder);
+                silent.extend(session.delivery.lock().location(holder).map(|location| match location {
+                    Location::Store(store) => Target::Store(store),
+                    Location::Federated(cluster, _) => Target::Cluster(cluster),
+                }));
                 continue;
             };
             deleted += result.deleted;
@@ -149,28 +150,7 @@ impl Connections {
                 ack.receipts = Receipts::None;
             }
         }
-        if !is_known && silent.is_empty() {
-            return None;
-        }
-        let mut unconfirmed = Unconfirmed::default();
-        for holder in silent {
-            session.retry_later(holder, ack);
-            let location = session.delivery.lock().location(holder);
-            match location {
-                Some(Location::Store(store)) => unconfirmed.stores.push(store),
-                Some(Location::Federated(..)) => {
-                    unconfirmed.in_federation = true;
-                    // A node of this cluster may have moved the blob there. It records the acknowledgment and forwards
-                    // it later.
-                    deleted += self.delete_here(session, mailbox, ack).await.deleted;
-                    let author = author::of(session, ack.kind);
-                    let confirmed = self.nodes.acknowledge_in_cluster(Ack::new(mailbox, ack, author.as_ref()));
-                    deleted += confirmed.await.result.deleted;
-                }
-                None => {}
-            }
-        }
-        Some((deleted, unconfirmed))
+        (is_known || !silent.is_empty()).then_some((deleted, silent))
     }
 
     /// Deletes a message that was delivered on another connection or long ago, so its holder is not known here. Returns
@@ -182,19 +162,14 @@ impl Connections {
         mailbox: MailboxKey,
         id: BlobId,
         ack: PendingAck,
-    ) -> (u64, Unconfirmed) {
+    ) -> (u64, Vec<Target>) {
         let likely = session.delivery.lock().may_have_sent(ack.kind, id);
-        let mut known = self.delete_here(session, mailbox, ack).await;
+        let here = self.delete_here(session, mailbox, ack).await;
         let results = join_all(likely.iter().map(|holder| self.delete_at(session, *holder, ack))).await;
-        for (holder, result) in likely.iter().zip(results) {
-            match result {
-                Some(result) => known = known.and(result),
-                None => session.retry_later(*holder, ack),
-            }
-        }
+        let known = results.into_iter().flatten().fold(here, AckResult::and);
         // An expired message needs no query to the other nodes.
         if known.is_known() || self.context.moment().is_expired(id.time()) {
-            return (known.deleted, Unconfirmed::default());
+            return (known.deleted, Vec::new());
         }
         self.wait_for_query(session).await;
         let author = author::of(session, ack.kind);
@@ -205,7 +180,7 @@ impl Connections {
         let may_have_been_sent = id.time() <= session.opened.plus(CLOCK_TOLERANCE)
             || (id.time() <= now.plus(CLOCK_TOLERANCE) && !likely.is_empty());
         if confirmed.result.is_known() || !may_have_been_sent {
-            return (confirmed.result.deleted, Unconfirmed::default());
+            return (confirmed.result.deleted, Vec::new());
         }
         let by = Requester::of(session);
         let unconfirmed = self.retry(session, || self.acks.unconfirmed(mailbox, &confirmed, by)).await;

@@ -9,7 +9,7 @@ use futures::future::join_all;
 
 use super::{Delivery, RETRY, Recipient, Stop};
 use crate::acks::KnownMessages;
-use crate::session::{ExpectedAck, Holder, MailboxKind, PendingAck, PendingAcks, QueuedMarks, Receipts, Session};
+use crate::session::{ExpectedAck, Holder, MailboxKind, PendingAck, PendingMarks, QueuedMarks, Receipts, Session};
 use waystation_cluster::links::AskError;
 use waystation_cluster::purges::Subject;
 use waystation_domain::clock::Millis;
@@ -174,28 +174,28 @@ impl Delivery {
     /// client's acknowledgment usually makes the reply unnecessary. Until the acknowledgment arrives, the marks count
     /// as unconfirmed. The next call then waits for a reply, so marks cannot pile up at the holder.
     async fn mark_next(&self, session: &Session, holder: Holder, messages: &[MessageKey], needs_answer: bool) -> bool {
-        let unconfirmed = session.delivery.lock().pending_acks(holder).map_or(0, |pending| pending.marks());
+        let unconfirmed = session.delivery.lock().pending_marks(holder).map_or(0, |pending| pending.count());
         let allowed = if self.context.throttle.is_behind() { MARKS_WHEN_BEHIND } else { 0 };
         if needs_answer || unconfirmed > allowed || session.delivery.lock().is_distant(holder) {
-            let earlier = session.delivery.lock().pending_acks(holder).map(PendingAcks::take_marks).unwrap_or_default();
+            let earlier = session.delivery.lock().pending_marks(holder).map(PendingMarks::take).unwrap_or_default();
             let all = [&earlier, messages].concat();
             // Marks that do not fit into one request are dropped. Their blobs are marked when they are acknowledged.
             return self.mark_at(session, holder, &all[all.len().saturating_sub(MAX_MESSAGES)..]).await;
         }
-        if let Some(pending) = session.delivery.lock().pending_acks(holder) {
-            pending.add_marks(messages);
+        if let Some(pending) = session.delivery.lock().pending_marks(holder) {
+            pending.add(messages);
         }
         self.nodes.send_marks(session, holder, messages).is_ok()
     }
 
     /// Retries the delivery marks that a holder has not confirmed; false if it did not answer.
     pub(super) async fn flush_marks(&self, session: &Session, holder: Holder) -> bool {
-        let has_marks = session.delivery.lock().pending_acks(holder).is_some_and(|pending| pending.marks() > 0);
+        let has_marks = session.delivery.lock().pending_marks(holder).is_some_and(|pending| pending.count() > 0);
         if !has_marks || !session.may_read_now(MailboxKind::Blobs) {
             return true;
         }
         let _delivered = session.delivered.lock().await;
-        let marks = session.delivery.lock().pending_acks(holder).map(PendingAcks::take_marks).unwrap_or_default();
+        let marks = session.delivery.lock().pending_marks(holder).map(PendingMarks::take).unwrap_or_default();
         self.mark_at(session, holder, &marks).await
     }
 
@@ -205,29 +205,10 @@ impl Delivery {
     async fn mark_at(&self, session: &Session, holder: Holder, messages: &[MessageKey]) -> bool {
         let Err(error) = self.nodes.mark_delivered(session, holder, messages).await else { return true };
         tracing::debug!(?holder, %error, "could not mark blobs as delivered on the node that stores them; will retry");
-        if let Some(pending) = session.delivery.lock().pending_acks(holder) {
-            pending.add_marks(messages);
+        if let Some(pending) = session.delivery.lock().pending_marks(holder) {
+            pending.add(messages);
         }
         !error.is_silence() && error != AskError::Busy
-    }
-
-    /// Retries the acknowledgments that a holder has not confirmed; false if one of them is still not confirmed.
-    pub(super) async fn flush_acks(&self, session: &Session, holder: Holder) -> bool {
-        let mut acks = session.delivery.lock().pending_acks(holder).map(PendingAcks::take).unwrap_or_default();
-        // A session that has lost one of its mailboxes may still read the other.
-        acks.retain(|ack| session.may_read_now(ack.kind));
-        let mut unconfirmed = Vec::new();
-        for batch in acks.chunks(MAX_MESSAGES) {
-            if unconfirmed.is_empty() {
-                let results = join_all(batch.iter().map(|ack| self.nodes.acknowledge_at(session, holder, *ack))).await;
-                unconfirmed
-                    .extend(batch.iter().zip(results).filter_map(|(ack, result)| result.is_none().then_some(*ack)));
-            } else {
-                unconfirmed.extend_from_slice(batch);
-            }
-        }
-        unconfirmed.iter().for_each(|ack| session.retry_later(holder, *ack));
-        unconfirmed.is_empty()
     }
 
     /// Skips a holder that has failed, and retries it with exponential backoff. The backoff ends early if the holder

@@ -17,8 +17,8 @@ use waystation_store::StoredBlob;
 impl Delivery {
     /// Like [`Delivery::blob_stored`], but sends the blob along with the announcement.
     pub fn attach(self: &Arc<Self>, mailbox: MailboxKey, inline: Inline) {
-        // Only a page tells the reader where earlier blobs of the mailbox have moved.
-        if self.store.moves.targets.contains_key(&mailbox) {
+        // Only a page tells the reader where earlier blobs of the mailbox have just moved.
+        if !self.store.moves.recent(&mailbox).is_empty() {
             return self.blob_stored(mailbox, inline.blob.position, false);
         }
         self.wake_all_with(mailbox, None, &inline);

@@ -2,8 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::session::{Holder, Holders};
-use waystation_domain::mailbox::BlobPosition;
+use crate::session::Holder;
 use waystation_store::{Page, PageLimit, StoredBlob};
 
 /// Merge of the pages that the holders of one mailbox returned.
@@ -16,22 +15,11 @@ struct Pages {
     holder: Holder,
     blobs: VecDeque<StoredBlob>,
     more: bool,
-    /// The holders to which this holder has moved earlier blobs.
-    targets: Holders,
-    /// The milliseconds that a move adds to the timestamp in a blob's id, to convert it to the target's clock.
-    shift: i64,
 }
 
 impl Pages {
     fn new(holder: Holder) -> Self {
-        Self { holder, blobs: VecDeque::new(), more: true, targets: Holders::new(), shift: 0 }
-    }
-
-    /// Returns the sort key of the first blob: the position that it would have after a move. This keeps it behind the
-    /// blobs that have already moved.
-    fn first(&self) -> Option<BlobPosition> {
-        let position = self.blobs.front()?.position;
-        Some(BlobPosition { id: position.id.shifted(self.shift), ..position })
+        Self { holder, blobs: VecDeque::new(), more: true }
     }
 }
 
@@ -51,15 +39,8 @@ impl Merge {
     /// Discards the buffered blobs of a holder, so that it is read again from the session's cursor. Adds the holder if
     /// it is new.
     pub fn read_again(&mut self, holder: Holder) {
-        self.holders.retain(|pages| pages.holder != holder);
+        self.leave_out(holder);
         self.holders.push(Pages::new(holder));
-    }
-
-    /// Records where a holder has moved blobs, and how many milliseconds that adds to their ids.
-    pub fn set_moves(&mut self, holder: Holder, targets: Holders, shift: i64) {
-        if let Some(pages) = self.holders.iter_mut().find(|pages| pages.holder == holder) {
-            (pages.targets, pages.shift) = (targets, shift);
-        }
     }
 
     /// Returns the holders whose next page is needed.
@@ -85,13 +66,9 @@ impl Merge {
         }
     }
 
-    /// Removes a holder that has failed. Also removes and returns the holders that have moved blobs to it, even by way
-    /// of others, because their remaining blobs must not overtake the moved ones.
-    pub fn leave_out(&mut self, holder: Holder) -> Holders {
+    /// Removes a holder that has failed.
+    pub fn leave_out(&mut self, holder: Holder) {
         self.holders.retain(|pages| pages.holder != holder);
-        let sources = self.holders.extract_if(.., |pages| pages.targets.contains(&holder));
-        let sources: Holders = sources.map(|pages| pages.holder).collect();
-        sources.into_iter().flat_map(|source| self.leave_out(source).into_iter().chain([source])).collect()
     }
 
     /// Returns the next blobs, each with its holder: at most `limit`, and none that a missing page might have to
@@ -100,7 +77,7 @@ impl Merge {
         let mut batch = Vec::new();
         let mut bytes = 0;
         while batch.len() < limit.blobs && bytes < limit.bytes && self.missing().next().is_none() {
-            let heads = self.holders.iter_mut().filter_map(|pages| Some((pages.first()?, pages)));
+            let heads = self.holders.iter_mut().filter_map(|pages| Some((pages.blobs.front()?.position, pages)));
             let Some((_, first)) = heads.min_by_key(|(position, _)| *position) else { break };
             if let Some(blob) = first.blobs.pop_front() {
                 bytes += blob.header.len() + blob.body.len();
@@ -116,7 +93,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use waystation_domain::mailbox::{BlobId, MessageKey, Stamp};
+    use waystation_domain::mailbox::{BlobId, BlobPosition, MessageKey, Stamp};
 
     fn blob(stamp: u64, holder: usize) -> StoredBlob {
         let message = MessageKey::of("s", "r", &format!("{stamp} {holder}"));
@@ -169,27 +146,5 @@ mod tests {
         assert_eq!(merge.batch(all).len(), 1);
         merge.add(one, Page { blobs: Vec::new(), more: true });
         assert_eq!(merge.missing().count(), 0);
-    }
-
-    #[test]
-    fn blobs_that_have_moved_to_a_clock_that_is_ahead_come_before_the_rest() {
-        let [source, target] = [0, 1].map(Holder::other);
-        let mut merge = Merge::new(&[source]);
-        merge.add(source, Page { blobs: vec![blob(2, 0)], more: false });
-        merge.set_moves(source, [target][..].into(), 20_000);
-        merge.read_again(target);
-        merge.add(target, Page { blobs: vec![blob((20_000 << 12) + 1, 1)], more: false });
-        let batch = merge.batch(PageLimit { blobs: 10, bytes: 1000 });
-        assert_eq!(batch.iter().map(|(holder, _)| *holder).collect::<Vec<_>>(), [target, source]);
-    }
-
-    #[test]
-    fn a_holder_waits_while_the_one_to_which_it_moves_blobs_does_not_answer() {
-        let [source, target] = [0, 1].map(Holder::other);
-        let mut merge = Merge::new(&[source, target]);
-        merge.add(source, Page { blobs: vec![blob(2, 0)], more: false });
-        merge.set_moves(source, [target][..].into(), 0);
-        assert_eq!(merge.leave_out(target)[..], [source]);
-        assert!(merge.batch(PageLimit { blobs: 10, bytes: 1000 }).is_empty() && merge.missing().next().is_none());
     }
 }

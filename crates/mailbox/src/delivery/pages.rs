@@ -2,7 +2,7 @@
 //!
 //! A moved blob is durable at its new holder, the *target*, before the old holder deletes it. A blob that is missing
 //! from a page of the old holder is therefore at the target already. So no blob is skipped as long as the target is
-//! read again after each page of the old holder. While a target cannot be read, the old holder's blobs wait for it.
+//! read again after each page of the old holder. A holder that cannot be read delays no other.
 
 use std::sync::Arc;
 
@@ -36,13 +36,13 @@ impl Delivery {
         }
         let mut targets = self.read_missing(to, merge, ahead).await?;
         // A federated cluster does not say where it moves blobs, so that target is known from its own announcement.
-        targets.extend(to.session.delivery.lock().take_targets(to.kind).into_iter().map(|target| (target, false)));
+        targets.extend(to.session.delivery.lock().take_targets(to.kind));
         for round in 0.. {
-            targets.retain(|(target, is_settled)| !merge.contains(*target) || (!*is_settled && round < MAX_REREADS));
+            targets.retain(|target| !merge.contains(*target) || round < MAX_REREADS);
             if targets.is_empty() {
                 break;
             }
-            for (target, _) in targets {
+            for target in targets {
                 merge.read_again(target);
                 ahead.blobs_moved_to(target);
             }
@@ -52,33 +52,26 @@ impl Delivery {
     }
 
     /// Reads the next page of every holder whose page in `merge` is used up. Returns the targets to which these holders
-    /// have moved blobs, and whether each move is settled.
+    /// have moved blobs.
     async fn read_missing(
         self: &Arc<Self>,
         to: Recipient<'_>,
         merge: &mut Merge,
         ahead: &mut ReadAhead<'_>,
-    ) -> Result<Vec<(Holder, bool)>, Stop> {
+    ) -> Result<Vec<Holder>, Stop> {
         let missing: Holders = merge.missing().collect();
         let pages =
             join_all(missing.iter().map(|holder| self.read_page(to, *holder, ahead.source(merge, *holder)))).await;
         let mut all_targets = Vec::new();
         for (holder, page) in missing.into_iter().zip(pages) {
             let Some((Pulled { page, moved_to, .. }, room)) = page? else {
-                // Holders that have moved blobs to the failed one are skipped too. They are read again when it is
-                // retried.
-                let waiting = merge.leave_out(holder);
-                waiting.into_iter().for_each(|source| to.session.delivery.lock().interrupted(to.kind, source));
+                merge.leave_out(holder);
                 continue;
             };
             merge.add(holder, page);
             ahead.hold(holder, room);
-            let targets = moved_to.iter().take(MAX_MOVES);
-            let targets = targets.filter_map(|moved| Some((self.target(to, holder, moved)?, moved.is_settled)));
-            let targets: Vec<_> = targets.filter(|(target, _)| *target != holder).collect();
-            let shift = moved_to.first().map_or(0, |moved| moved.shift_ms);
-            merge.set_moves(holder, targets.iter().map(|(target, _)| *target).collect(), shift);
-            all_targets.extend(targets);
+            let targets = moved_to.iter().take(MAX_MOVES).filter_map(|moved| self.target(to, holder, moved));
+            all_targets.extend(targets.filter(|target| *target != holder));
         }
         Ok(all_targets)
     }
@@ -122,7 +115,6 @@ impl Delivery {
             }
         } else if self.nodes.has_consent_of(session, kind, holder).await
             && self.flush_marks(session, holder).await
-            && self.flush_acks(session, holder).await
             && let Ok((mut pulled, room)) = source.fetch(&self.nodes, session, mailbox, holder, after).await
         {
             session.delivery.lock().answered(holder);

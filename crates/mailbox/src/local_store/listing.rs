@@ -48,9 +48,14 @@ impl LocalStore {
     pub async fn with_blobs_or_unlist(&self, mailboxes: &[MailboxKey]) -> Result<Vec<MailboxKey>, StoreError> {
         let index = &self.context.cluster.index;
         let begun = index.stamp();
-        let held = self.with_blobs(mailboxes).await?;
-        for empty in mailboxes.iter().filter(|mailbox| !held.contains(mailbox)) {
-            index.move_to(Topic::Blobs, Topic::Tombstones, (*empty).into(), begun);
+        let mut held = self.with_blobs(mailboxes).await?;
+        for mailbox in mailboxes {
+            match held.contains(mailbox) {
+                true => {}
+                // The reader learns from a page where the blobs have just gone.
+                false if !mailbox.is_attachment() && !self.moves.recent(mailbox).is_empty() => held.push(*mailbox),
+                false => index.move_to(Topic::Blobs, Topic::Tombstones, (*mailbox).into(), begun),
+            }
         }
         Ok(held)
     }

@@ -10,7 +10,7 @@ use crate::session::{Holder, Location, PendingAck, Receipts, Session};
 use crate::{ClusterName, author};
 use waystation_cluster::links::{AskError, LinkRefused};
 use waystation_cluster::proto::{Done, MailAck, MailAuthor, MailMark, PullPage, PullRequest, frame::Body, reply};
-use waystation_domain::ids::{NodeRun, StoreId};
+use waystation_domain::ids::StoreId;
 use waystation_domain::mailbox::{MailboxKey, MessageKey};
 
 /// Timeout for another node of this cluster. Its blobs are delivered later.
@@ -118,12 +118,9 @@ impl Nodes {
     pub async fn acknowledge_in_cluster(&self, ack: Ack<'_>) -> Confirmed {
         let mut confirmed = Confirmed::default();
         for (store, reply) in self.context.cluster.ask_stores(&ack.request(), NODE_TIMEOUT).await {
-            match ack_result(reply) {
-                Ok(result) => {
-                    confirmed.result = confirmed.result.and(result);
-                    confirmed.stores.push(store);
-                }
-                Err(error) => confirmed.add_error(error),
+            if let Ok(result) = ack_result(reply) {
+                confirmed.result = confirmed.result.and(result);
+                confirmed.stores.push(store);
             }
         }
         confirmed
@@ -168,7 +165,28 @@ impl<'a> Ack<'a> {
 
     /// Returns the request that has another store apply it.
     pub fn request(self) -> Body {
-        Body::MailAck(encode_ack(self.mailbox, self.message, self.receipts, self.author.cloned()))
+        Body::MailAck(self.encode())
+    }
+
+    pub fn encode(self) -> MailAck {
+        MailAck {
+            mailbox: convert::mailbox(&self.mailbox),
+            message: convert::message(self.message),
+            quiet: self.receipts == Receipts::None,
+            received: self.receipts == Receipts::Received,
+            author: self.author.cloned(),
+            further: Vec::new(),
+        }
+    }
+
+    pub fn decode(ack: &'a MailAck) -> Option<Self> {
+        let receipts = match ack {
+            MailAck { quiet: true, .. } => Receipts::None,
+            MailAck { received: true, .. } => Receipts::Received,
+            MailAck { .. } => Receipts::Delivered,
+        };
+        let (mailbox, message) = (convert::mailbox_from(&ack.mailbox)?, convert::message_from(ack.message)?);
+        Some(Self { mailbox, message, receipts, author: ack.author.as_ref() })
     }
 }
 
@@ -209,25 +227,6 @@ pub struct Confirmed {
     pub result: AckResult,
     pub stores: SmallVec<[StoreId; 4]>,
     pub clusters: SmallVec<[ClusterName; 1]>,
-    /// Why a node of this cluster did not confirm. Errors without any answer ([`AskError::is_silence`]) take
-    /// precedence.
-    error: Option<AskError>,
-}
-
-impl Confirmed {
-    /// Succeeds if all these stores of this cluster confirmed the acknowledgment.
-    pub fn by_all(self, stores: &[(StoreId, NodeRun)]) -> Result<(), AskError> {
-        match stores.iter().all(|(store, _)| self.stores.contains(store)) {
-            true => Ok(()),
-            false => Err(self.error.unwrap_or(LinkRefused::Gone.into())),
-        }
-    }
-
-    fn add_error(&mut self, error: AskError) {
-        if self.error.as_ref().is_none_or(|known| !known.is_silence()) {
-            self.error = Some(error);
-        }
-    }
 }
 
 fn marks(session: &Session, messages: &[MessageKey]) -> Body {
@@ -236,18 +235,7 @@ fn marks(session: &Session, messages: &[MessageKey]) -> Body {
 
 /// Encodes an acknowledgment of a session; `None` if it has no such mailbox.
 pub(super) fn ack_of(session: &Session, ack: PendingAck) -> Option<MailAck> {
-    Some(encode_ack(session.mailbox(ack.kind)?, ack.message, ack.receipts, author::of(session, ack.kind)))
-}
-
-fn encode_ack(mailbox: MailboxKey, message: MessageKey, receipts: Receipts, author: Option<MailAuthor>) -> MailAck {
-    MailAck {
-        mailbox: convert::mailbox(&mailbox),
-        message: convert::message(message),
-        quiet: receipts == Receipts::None,
-        received: receipts == Receipts::Received,
-        author,
-        further: Vec::new(),
-    }
+    Some(Ack::new(session.mailbox(ack.kind)?, ack, author::of(session, ack.kind).as_ref()).encode())
 }
 
 /// Decodes the reply to an acknowledgment.

@@ -64,11 +64,6 @@ impl ClockOffset {
         self.most
     }
 
-    /// Whether the two ranges overlap, so that both may be measurements of the same offset.
-    pub fn agrees_with(self, other: Self) -> bool {
-        self.least <= other.most && other.least <= self.most
-    }
-
     /// Whether the clocks are [`WRONG_MILLIS`] apart; `None` if the round trip was too slow to tell.
     fn is_wrong(self) -> Option<bool> {
         let most = self.most.max(self.least.saturating_neg());

@@ -73,7 +73,7 @@ pub fn page_request(of: MailboxKey, after: Option<BlobPosition>, limit: PageLimi
 
 /// Returns the request that asks what a store or a cluster knows of these messages.
 pub fn known_request(of: MailboxKey, keys: &[MessageKey]) -> Body {
-    Body::MailKnown(MailKnown { mailbox: mailbox(&of), messages: messages(keys) })
+    Body::MailKnown(MailKnown { mailbox: mailbox(&of), messages: messages(keys), ..MailKnown::default() })
 }
 
 pub fn inline(Inline { blob, follows }: Inline) -> MailAttached {

@@ -53,6 +53,13 @@ impl Nodes {
         self.losses.lock().nodes.iter().map(StoreId::from).collect()
     }
 
+    /// Whether a store has a loss, or its live node has not been checked for one yet.
+    pub fn is_in_doubt(&self, store: &StoreId) -> bool {
+        let (run, losses) = (self.node_of(store), self.losses.lock());
+        losses.nodes.contains(store.as_str())
+            || run.is_some_and(|run| !losses.runs.is_empty() && !losses.runs.contains(&run))
+    }
+
     /// Returns the expected nodes that are not live.
     pub fn absent(&self) -> Vec<NodeId> {
         let view = self.context.cluster.nodes();

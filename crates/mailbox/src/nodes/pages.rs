@@ -1,16 +1,15 @@
 //! Serves requests for pages of a mailbox, which come from other nodes and from federated clusters.
 //!
 //! A request for another store of this cluster is forwarded to a node of that store. Each page also says where in the
-//! cluster earlier blobs of the mailbox have moved, so that the reader can deliver them first.
+//! cluster blobs of the mailbox have just moved, so that the reader can deliver them in order.
 
-use std::time::Duration;
-
-use futures::future::join_all;
+use std::collections::BTreeSet;
 
 use super::MIN_PAGE_BYTES;
 use super::{NODE_TIMEOUT, Nodes, convert};
+use crate::local_store::Target;
 use crate::span::{self, Timer};
-use waystation_cluster::proto::{MailMove, MailPlace, PullPage, PullRequest};
+use waystation_cluster::proto::{MailMove, PullPage, PullRequest};
 use waystation_domain::ids::StoreId;
 use waystation_domain::mailbox::MailboxKey;
 use waystation_domain::previous_release::ORDERS_RECEIPTS;
@@ -21,10 +20,6 @@ use waystation_store::{MAX_PAGE_BLOB_BYTES, MAX_PAGE_BLOBS, Page, PageLimit, Sto
 
 /// Maximum number of blobs that one request reads by position.
 const MAX_POSITIONS: usize = 64;
-
-/// Timeout for asking another node of the same database about its moves. It is half of the reader's timeout for the
-/// whole page.
-const SIBLING_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Nodes {
     /// Reads a page from the given store of this cluster, or from this node's store if `store` is `None`.
@@ -52,10 +47,7 @@ impl Nodes {
             false => self.read_positions(mailbox, request).await?,
         };
         span::read(timer, &page.blobs);
-        let moved_to = match request.at.is_empty() {
-            true => self.moves_of(mailbox).await?,
-            false => self.store.moves.recent(&mailbox),
-        };
+        let moved_to = self.moves_of(mailbox).await?;
         Ok(PullPage {
             blobs: page.blobs.into_iter().map(convert::blob).collect(),
             more: page.more,
@@ -65,36 +57,17 @@ impl Nodes {
         })
     }
 
-    /// Returns the stores to which blobs of a mailbox have moved from this node's store, unless these are gone for good.
-    /// Call this after reading the page.
-    ///
-    /// When all nodes of a shared database are draining, any one of them may be evacuating it, and only that node knows
-    /// how it converts the timestamps. So the other draining nodes are asked too.
+    /// Returns the live stores to which blobs of a mailbox have recently moved from this node's store. Call this after
+    /// reading the page.
     pub async fn moves_of(&self, mailbox: MailboxKey) -> Result<Vec<MailMove>, StoreError> {
-        let cluster = &self.context.cluster;
-        if cluster.nodes().other_stores().next().is_none() && self.sees_all_stores() {
-            return Ok(Vec::new());
+        let mut stores = BTreeSet::from_iter(self.store.moves.recent(&mailbox));
+        // Another node of a shared store may be moving blobs right now, which only the forwarding entries tell.
+        if self.context.cluster.is_one_database_of_several_stores() {
+            let entries = self.store.moved_blobs(mailbox, MAX_PAGE_BLOBS).await?;
+            stores.extend(entries.iter().filter_map(|entry| Target::decode(&entry.destination)?.store().cloned()));
         }
-        let earlier = self.store.earlier_moves(mailbox).await?;
-        let has_moved =
-            self.context.is_draining() || (!earlier.is_empty() && self.store.moves.targets.contains_key(&mailbox));
-        let mut moves = if has_moved { self.store.moves.recent(&mailbox) } else { Vec::new() };
-        if self.context.is_draining() && cluster.is_one_database_of_several_stores() {
-            // Ask for a position that does not exist. The reply then has the node's moves but no blobs, and the node
-            // does not ask the others in turn.
-            let at = vec![MailPlace::default()];
-            let request = PullRequest { mailbox: convert::mailbox(&mailbox), at, ..PullRequest::default() };
-            let view = cluster.nodes();
-            let draining = view.siblings().filter(|node| node.info.draining);
-            let asked: Vec<_> =
-                draining.map(|node| cluster.links.pull(&node.run, request.clone(), SIBLING_TIMEOUT)).collect();
-            moves.extend(join_all(asked).await.into_iter().flatten().flat_map(|page| page.moved_to));
-        }
-        // Another node of a shared store may be moving blobs right now.
-        let is_settled = !cluster.is_store_shared();
-        moves.extend(earlier.iter().map(|(store, _)| MailMove { store: store.to_string(), shift_ms: 0, is_settled }));
-        moves.retain(|moved| moved.store.parse().is_ok_and(|store| self.is_expected(&store)));
-        Ok(moves)
+        let live = stores.into_iter().filter(|store| self.node_of(store).is_some());
+        Ok(live.map(|store| MailMove { store: store.to_string(), ..MailMove::default() }).collect())
     }
 
     async fn read_page(&self, mailbox: MailboxKey, request: &PullRequest) -> Result<Page, StoreError> {

@@ -47,7 +47,7 @@ pub fn decode(moving: MailMoving, most_hops: u8, from: Origin, at: Moment, last:
     let mut position = convert::position_from(moving.place.as_ref()?)?;
     let hops = u8::try_from(moving.hops).ok().filter(|hops| *hops <= most_hops)?;
     // Less than a lifetime after 1970, this node's clock is not set yet, and every blob is ahead of it.
-    let is_checked = from != Origin::Node || at.horizon == Millis(0);
+    let is_checked = !from.is_near() || at.horizon == Millis(0);
     if is_checked && position.id.time().0 > at.now.0.saturating_add(MAX_LEAD_MILLIS) {
         return None;
     }

@@ -23,12 +23,11 @@ impl Offload {
     pub async fn forwarding_entries(&self, after: Option<&MailEntry>) -> Result<Vec<MailEntry>, StoreError> {
         let after = after.and_then(decode).map(|(mailbox, message, _)| (mailbox, message));
         let page = self.store.blobs.forwarding_entries(None, after, MAX_MESSAGES, self.context.moment()).await?;
-        // A store of this cluster is not named, because the entries that readers need go with the blobs.
-        let encode = |(mailbox, mut entry): (_, ForwardingEntry)| {
-            if Target::cluster_in(&entry.destination).is_none() {
-                entry.destination.clear();
-            }
-            encode_forwarded(mailbox, entry)
+        // A store of this cluster is not named, because it may be the one that gets the entry.
+        let encode = |(mailbox, ForwardingEntry { expires, id, ack_pending, destination })| {
+            let destination = if Target::cluster_in(&destination).is_some() { destination } else { Bytes::new() };
+            let there = Bytes::copy_from_slice(&id.to_bytes());
+            MailEntry { there, ack_pending, destination, ..encode(mailbox, id.message(), expires) }
         };
         Ok(page.into_iter().map(encode).collect())
     }
@@ -71,17 +70,12 @@ impl Offload {
                 self.store.blobs.import_forwarding_entries(forwarded, at).await?;
             }
             some.iter().filter_map(decode).for_each(|(mailbox, ..)| self.store.list(Topic::Tombstones, mailbox));
-            // An acknowledgment may have deleted a blob.
+            // An acknowledgment may have deleted a blob, or reached a forwarding entry.
+            self.store.moves.set_changed();
             self.store.count().await;
         }
         Ok(())
     }
-}
-
-pub(super) fn encode_forwarded(mailbox: MailboxKey, entry: ForwardingEntry) -> MailEntry {
-    let ForwardingEntry { expires, id, ack_pending, destination } = entry;
-    let there = Bytes::copy_from_slice(&id.to_bytes());
-    MailEntry { there, ack_pending, destination, ..encode(mailbox, id.message(), expires) }
 }
 
 fn encode(mailbox: MailboxKey, message: MessageKey, expires: Millis) -> MailEntry {

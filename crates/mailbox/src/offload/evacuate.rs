@@ -26,7 +26,7 @@ impl Offload {
             }
             let staying = self.staying.load(Ordering::Relaxed);
             let is_last = staying == 0 && view.others().all(|member| member.info.draining);
-            self.reconcile_soon();
+            self.recover_soon();
             self.count_for_evacuation().await?;
             // This node cannot wait until a refusal is forgotten.
             self.targets.lock().forget_refusals();

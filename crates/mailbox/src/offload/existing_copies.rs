@@ -5,7 +5,7 @@ use futures::future::try_join_all;
 
 use super::Offload;
 use crate::nodes::{NODE_TIMEOUT, convert};
-use waystation_cluster::proto::{MailCopies, MailStanding, MailStandings, frame::Body, reply};
+use waystation_cluster::proto::{MailCopies, MailKnown, MailStanding, MailStandings, frame::Body, reply};
 use waystation_domain::clock::Millis;
 use waystation_domain::mailbox::{BlobId, MailboxKey, MessageKey};
 use waystation_store::{CopyState, MAX_MESSAGES, StoreError};
@@ -51,22 +51,36 @@ impl Offload {
         existing
     }
 
+    /// Tells a federated cluster which of its offloaded messages are acknowledged or purged in any store of this one.
+    pub async fn copies_in_cluster(&self, asked: MailKnown) -> Result<reply::Body, StoreError> {
+        let of = convert::mailboxes_from(&asked.mailboxes).zip(convert::messages_from(&asked.messages));
+        let mut existing = self.existing_copies(of.take(MAX_MESSAGES).map(Some)).await.into_iter();
+        let mut answer =
+            self.answer_copies(&MailCopies { mailboxes: asked.mailboxes, messages: asked.messages }).await?;
+        if let reply::Body::MailStandings(here) = &mut answer {
+            here.standings.iter_mut().for_each(|it| it.done |= existing.next() == Some(ExistingCopies::Acknowledged));
+        }
+        Ok(answer)
+    }
+
     pub async fn answer_copies(&self, asked: &MailCopies) -> Result<reply::Body, StoreError> {
         if asked.messages.is_empty() {
             return Ok(reply::Body::MailStandings(MailStandings { standings: Vec::new(), room: self.room().await? }));
         }
         let messages = convert::mailboxes_from(&asked.mailboxes).zip(convert::messages_from(&asked.messages));
         let messages: Vec<_> = messages.take(MAX_MESSAGES).collect();
-        let tombstones = messages.iter().map(|(mailbox, message)| self.acks.has_tombstone(*mailbox, *message));
-        let tombstones = try_join_all(tombstones).await?;
         let states = self.store.blobs.copy_states(messages.clone(), self.context.moment()).await?;
+        let done = messages.iter().zip(&states).map(async |((mailbox, message), state)| match state {
+            CopyState::Tombstone => self.acks.is_deletion_void(*mailbox, *message).await.map(|is_void| !is_void),
+            _ => self.acks.has_tombstone(*mailbox, *message).await,
+        });
+        let done = try_join_all(done.collect::<Vec<_>>()).await?;
         let offered = self.journal.offered().await?;
-        let standings = messages.iter().zip(states).zip(tombstones);
-        let standings = standings.map(|(((mailbox, message), state), has_tombstone)| match state {
-            CopyState::Tombstone => MailStanding { done: true, ..MailStanding::default() },
-            _ if has_tombstone => MailStanding { done: true, ..MailStanding::default() },
+        let standings = messages.iter().zip(states).zip(done);
+        let standings = standings.map(|(((mailbox, message), state), done)| match state {
+            _ if done => MailStanding { done, ..MailStanding::default() },
             _ if offered.contains(*mailbox, *message) => MailStanding { moving: true, ..MailStanding::default() },
-            CopyState::Absent => MailStanding::default(),
+            CopyState::Absent | CopyState::Tombstone => MailStanding::default(),
             CopyState::Live(id, ends) => {
                 let id = id.to_bytes().to_vec().into();
                 MailStanding { id, ends_ms: ends.0, ..MailStanding::default() }

@@ -12,7 +12,7 @@ use super::journal::JournalEntry;
 use crate::local_store::Target;
 
 /// Time without an answer after which a target counts as slow, and further blobs go to others meanwhile.
-const SLOW_AFTER: Duration = Duration::from_secs(3);
+pub const SLOW_AFTER: Duration = Duration::from_secs(3);
 
 /// Unanswered offers: target and start time, by the key of the journal entry.
 #[derive(Debug, Default)]

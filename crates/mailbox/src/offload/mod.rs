@@ -17,8 +17,9 @@
 //! target again, which recognizes those it has, and messages that were acknowledged meanwhile are acknowledged there.
 //! So no blob is lost, and none is stored twice for longer than the recovery takes.
 //!
-//! Except in an evacuation, a blob crosses between clusters only once, and never returns to a store that it has left.
-//! Nor does it move to two stores: it waits for the outcome of its offer, unless its node is evacuated and the target is
+//! A blob keeps its id, by which readers merge the pages of all stores, so any blob may move at any time. Except in an
+//! evacuation, it crosses between clusters only once, and must fit the limits of its mailbox at the target. It does
+//! not move to two stores: it waits for the outcome of its offer, unless its node is evacuated and the target is
 //! down. While a blob is offered, this node refuses other copies of its message: otherwise two stores that offer each
 //! other copies would each delete their own.
 //!
@@ -36,7 +37,7 @@
 //! | `unmovable` | blobs that no target accepts, which runs skip |
 //! | `run` | moves blobs to federated clusters until usage is below a goal |
 //! | `neighbours` | moves blobs to the other stores of this cluster |
-//! | `reconcile` | background loops that recover offers and exchange acknowledgments with each target at its own pace |
+//! | `reconcile` | background loops that recover offers and end forwarding entries |
 //! | `recover` | recovers offers whose answer was lost |
 //! | `evacuate` | moves all blobs away from a node that is being removed |
 //! | `entries` | reads and imports the tombstones and forwarding entries of such a node |
@@ -79,11 +80,11 @@ use super::acks::Acks;
 use super::context::Context;
 use super::delivery::Delivery;
 use super::local_store::{Lease, LocalStore};
-use super::nodes::{ClockOffset, Nodes};
+use super::nodes::Nodes;
 use super::parts::Parts;
 use super::purges::Purges;
 use waystation_config::FederationConfig;
-use waystation_domain::ids::{NodeRun, StoreId};
+use waystation_domain::ids::NodeRun;
 use waystation_domain::mailbox::MailboxKey;
 use waystation_domain::offload::StorageCapacity;
 use waystation_store::StoreError;
@@ -135,8 +136,6 @@ pub struct Offload {
     unmovable: Mutex<Unmovable>,
     passed: Mutex<Unmovable>,
     in_flight: Arc<InFlight>,
-    /// The clock offset of each store of this cluster to which blobs were evacuated.
-    clocks: Mutex<HashMap<StoreId, ClockOffset>>,
     /// Permit of the one task that may move blobs.
     permit: Arc<Semaphore>,
     /// Lease of the one node of this store that may move blobs.
@@ -145,8 +144,6 @@ pub struct Offload {
     receiving: RwLock<()>,
     /// Wakes the recovery of offers.
     recover_now: Notify,
-    /// Wakes the exchange of acknowledgments.
-    exchange_now: Notify,
 }
 
 impl Offload {
@@ -172,11 +169,9 @@ impl Offload {
             unmovable: Mutex::default(),
             passed: Mutex::default(),
             in_flight: Arc::default(),
-            clocks: Mutex::default(),
             permit: Arc::new(Semaphore::new(1)),
             receiving: RwLock::new(()),
             recover_now: Notify::new(),
-            exchange_now: Notify::new(),
         })
     }
 
@@ -187,13 +182,7 @@ impl Offload {
         self.start_reconciling(self.settings.interval);
     }
 
-    /// Wakes the reconciliation, for example because a link to a federated cluster is new.
-    pub fn reconcile_soon(&self) {
-        self.recover_soon();
-        self.exchange_now.notify_one();
-    }
-
-    /// Wakes only the recovery of offers, which costs little if none is open.
+    /// Wakes the recovery of offers, which costs little if none is open.
     pub fn recover_soon(&self) {
         self.recover_now.notify_one();
     }

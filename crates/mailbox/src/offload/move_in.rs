@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 use futures::future::try_join_all;
 
 use super::neighbours::BATCH;
+use super::receive::Arrival;
 use super::{Offload, codec};
 use waystation_domain::mailbox::{MailboxKey, MessageKey, Quota, Stamp};
 use waystation_store::{Import, Mailboxes, StoreError, TransferBlob};
@@ -44,6 +45,7 @@ impl Offload {
                 report(count);
                 after = oldest.next;
                 if after.is_none() {
+                    self.store.moves.set_changed();
                     return self.acks.forget_former_store().await;
                 }
             }
@@ -52,26 +54,14 @@ impl Offload {
 
     /// `client`: the owner of the device, for a device mailbox.
     async fn move_one_in(&self, client: Option<&str>, blob: TransferBlob) -> Result<(), StoreError> {
-        let mailbox = blob.mailbox;
-        let position = blob.position;
-        let is_purged =
-            async || Ok::<_, StoreError>(position.id.time() <= self.purges.purged_until(&mailbox, client).await?);
-        if is_purged().await? {
+        let arrival = Arrival { blob, client: client.map(str::to_owned), spared_by: Vec::new() };
+        if self.is_purged(&arrival).await? {
             return Ok(());
         }
         // Its sender was told that the blob is stored, so no quota applies.
-        let imported = self.store.blobs.import(blob, Quota::UNLIMITED, self.context.moment()).await?;
-        self.store.list_attachments(&[mailbox]).await?;
-        match imported {
-            // A purge may have run just before the blob was stored.
-            Import::Stored if is_purged().await? => self.remove(mailbox, position.id.message()).await?,
-            // An earlier attempt may have ended before it announced the blob.
-            Import::Stored | Import::Duplicate(_) | Import::ExpiresEarlier(..) => {
-                self.delivery.blob_stored(mailbox, position, true);
-            }
-            Import::Tombstone | Import::Expired => {}
-            Import::Refused(full) => return Err(StoreError::Write { detail: format!("no room ({full:?})") }),
+        match self.store_arrival(&arrival, Quota::UNLIMITED).await? {
+            Some(Import::Refused(full)) => Err(StoreError::Write { detail: format!("no room ({full:?})") }),
+            _ => Ok(()),
         }
-        Ok(())
     }
 }

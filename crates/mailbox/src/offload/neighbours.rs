@@ -1,7 +1,7 @@
 //! Moves the oldest blobs to *neighbours*, the other stores of this cluster, to rebalance or to evacuate this store.
 //!
-//! The blobs of a mailbox go to one store for as long as [the rule](super::place::choose) allows, and never to two at
-//! once. Each store can therefore be told where the earlier blobs are.
+//! The blobs of a mailbox go to one store for as long as [the rule](super::place::choose) allows, so that its reader has
+//! few holders to ask.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::Duration;
@@ -9,13 +9,14 @@ use std::time::Duration;
 use futures::future::{join_all, try_join_all};
 use tokio::time::Instant;
 
+use super::in_flight::SLOW_AFTER;
 use super::journal::{JournalEntry, item};
 use super::place::{Candidate, choose};
 use super::select::may_move;
-use super::send::{Sent, Transfer};
+use super::send::{STORE_TIMEOUT, Sent, Transfer};
 use super::{Devices, Offload};
 use crate::local_store::{LeaseGuard, Target};
-use crate::nodes::Remote;
+use crate::nodes::{NODE_TIMEOUT, Remote};
 use waystation_cluster::view::Member;
 use waystation_domain::clock::{MAX_CLOCK_LEAD, Millis};
 use waystation_domain::fair_share;
@@ -72,25 +73,24 @@ impl Offload {
             if self.is_relieved(here) || (!is_evacuation && self.context.is_draining()) {
                 return Ok(self.is_relieved(here));
             }
-            let neighbours = self.neighbours(here, fill).await;
-            if neighbours.is_empty() {
-                return Ok(false);
-            }
-            // A mailbox with an open offer waits for its outcome. An evacuation cannot wait for a target that is down,
+            // A blob with an open offer waits for its outcome. An evacuation cannot wait for a target that is down,
             // whose copies are then recognized like those of a message that was sent twice.
             let mut open = self.journal.entries().await?;
             open.retain(|entry| !is_evacuation || self.is_reachable(&entry.target) || self.in_flight.has(entry));
-            let waiting: HashSet<_> = open.iter().flat_map(|entry| &entry.items).map(|(mailbox, _)| mailbox).collect();
-            let mut oldest = self.store.blobs.oldest(after, u8::MAX, BATCH, self.context.moment()).await?;
-            has_skipped |= oldest.blobs.iter().any(|blob| waiting.contains(&blob.mailbox));
-            oldest.blobs.retain(|blob| !waiting.contains(&blob.mailbox) && (is_evacuation || may_move(blob)));
-            if after.is_some() && !is_evacuation {
-                self.keep_order(&mut oldest.blobs).await?;
+            let mut neighbours = self.neighbours(here, fill).await;
+            // Each further offer to a store that has stalled would hold up this node, and pin more blobs to it.
+            neighbours.retain(|(to, _)| is_evacuation || open.iter().all(|it| it.target.store() != Some(&to.store)));
+            if neighbours.is_empty() {
+                return Ok(false);
             }
+            let waiting: HashSet<_> = open.iter().flat_map(|entry| &entry.items).collect();
+            let mut oldest = self.store.blobs.oldest(after, u8::MAX, BATCH, self.context.moment()).await?;
+            has_skipped |= !open.is_empty();
+            oldest.blobs.retain(|blob| !waiting.contains(&item(blob)) && (is_evacuation || may_move(blob)));
             let is_done = self.distribute(oldest.blobs, neighbours, purpose, &mut here, &lease).await?;
             report(self.store.blobs.usage().await?.blobs);
             let Some(next) = oldest.next.filter(|_| is_done) else { return Ok(self.is_relieved(here)) };
-            if !has_skipped {
+            if !has_skipped && self.journal.entries().await?.is_empty() {
                 self.passed.lock().extend(next, &stores, Instant::now());
             }
             after = Some(next);
@@ -102,27 +102,18 @@ impl Offload {
         here.is_some_and(|here| here.bytes_above(self.settings.threshold) == 0)
     }
 
-    /// Leaves out the mailboxes that have an earlier blob in this store, which was passed over or has moved here since.
-    /// The readers at a target would not know that they must wait for it.
-    pub(super) async fn keep_order(&self, blobs: &mut Vec<TransferBlob>) -> Result<(), StoreError> {
-        let ordered = blobs.iter().filter(|blob| !blob.mailbox.is_attachment());
-        let first: HashMap<_, _> = ordered.rev().map(|blob| (blob.mailbox, blob.position)).collect();
-        let (one, at) = (PageLimit { blobs: 1, bytes: 1 }, self.context.moment());
-        let pages = first.keys().map(|mailbox| self.store.blobs.page(*mailbox, None, one, at));
-        for ((mailbox, position), page) in first.iter().zip(try_join_all(pages.collect::<Vec<_>>()).await?) {
-            if page.blobs.first().is_some_and(|oldest| oldest.position < *position) {
-                blobs.retain(|blob| blob.mailbox != *mailbox);
-            }
-        }
-        Ok(())
-    }
-
     /// Returns the neighbours in service that have room, and that are clearly emptier than `here` if that is given.
     async fn neighbours(&self, here: Option<StorageCapacity>, fill: Fill) -> Vec<Neighbour> {
         let view = self.context.cluster.nodes();
         let serving = view.other_stores().filter(|member| !member.info.declines_ownership());
         let asked: Vec<_> = serving.map(|member| self.neighbour(member, here, fill)).collect();
-        join_all(asked).await.into_iter().flatten().collect()
+        let mut neighbours = join_all(asked).await;
+        // Blobs go from a disk into memory only if an operator removes the last disk of the cluster.
+        let is_volatile = |it: &Option<Neighbour>| it.as_ref().is_some_and(|(to, _)| to.room.is_volatile);
+        let is_last_disk = here.is_none() && self.nodes.sees_all_stores() && neighbours.iter().all(is_volatile);
+        neighbours.retain(|it| !is_volatile(it) || !self.context.is_durable || is_last_disk);
+        let has_room = |(to, _): &Neighbour| to.room.used < to.room.limit;
+        neighbours.into_iter().flatten().filter(has_room).collect()
     }
 
     async fn neighbour(&self, member: &Member, here: Option<StorageCapacity>, fill: Fill) -> Option<Neighbour> {
@@ -134,13 +125,17 @@ impl Offload {
         if has_failed || !gossiped.is_none_or(is_emptier) {
             return None;
         }
-        let mut room = self.room_at(store).await?;
+        let room = self.room_at(store).await;
+        if now.elapsed() >= NODE_TIMEOUT {
+            self.targets.lock().close(&Target::Store(store.clone()), Instant::now());
+        }
+        let mut room = room?;
         room.limit = match fill {
             Fill::Threshold => room.threshold.min(fair_share::ceiling(room.max, room.max)),
             Fill::Whole => room.max,
         };
-        let to = Some(Candidate::new(store.clone(), room))
-            .filter(|to| room.used < room.limit && is_emptier(to.capacity()))?;
+        let to = Some(Candidate::new(store.clone(), room)).filter(|to| is_emptier(to.capacity()))?;
+        // In an evacuation, the neighbour waits for its clock instead.
         if here.is_none() {
             return Some((to, Millis(u64::MAX)));
         }
@@ -150,7 +145,7 @@ impl Offload {
     }
 
     /// Transfers blobs to neighbours, in rounds, and subtracts those that leave from `here`. Returns whether each blob
-    /// is gone, or was refused for another reason than a lack of room.
+    /// is gone, waits for the outcome of its offer, or was refused for another reason than a lack of room.
     async fn distribute(
         &self,
         mut blobs: Vec<TransferBlob>,
@@ -168,7 +163,7 @@ impl Offload {
                 return Ok(all_refused);
             }
             let assigned: HashSet<_> = neighbours.iter().flat_map(|(to, _)| to.share.clone()).collect();
-            let mut again = HashSet::new();
+            let (mut again, mut open) = (HashSet::new(), HashSet::new());
             // An error must not cancel the other transfers, whose blobs may be stored there already.
             for sent in join_all(transfers).await {
                 let (store, sent) = sent?;
@@ -176,15 +171,11 @@ impl Offload {
                 neighbours.retain(|(to, _)| !sent.closed || to.store != store);
                 if sent.broken_off || !sent.open.is_empty() {
                     self.recover_soon();
-                    // Later blobs must not overtake those whose outcome is unknown.
-                    if here.is_some() {
-                        *here = before;
-                        return Ok(false);
-                    }
-                    again.extend(sent.open);
+                    // Only an evacuation offers these to another store. Otherwise later blobs move in their place.
+                    if here.is_some() { &mut open } else { &mut again }.extend(sent.open);
                 }
             }
-            let refused = blobs.iter().filter(|blob| again.contains(&item(blob)));
+            let refused = blobs.iter().filter(|blob| again.contains(&item(blob)) || open.contains(&item(blob)));
             *here = here.map(|here| here.plus(refused.map(|blob| charge(blob.body.len())).sum()));
             // The rest is read again, because it may have been delivered or deleted meanwhile.
             let rest = blobs
@@ -202,31 +193,30 @@ impl Offload {
     fn assign(&self, blobs: &[TransferBlob], neighbours: &mut [Neighbour], here: &mut Option<StorageCapacity>) -> bool {
         neighbours.iter_mut().for_each(|(to, _)| to.share.clear());
         let (memory, now) = (self.targets.lock(), Instant::now());
-        // The store of each mailbox in this round, or `None` once its further blobs must wait for the next round.
-        let mut chosen = HashMap::<_, Option<StoreId>>::new();
+        let (mut chosen, mut has_room) = (HashMap::new(), true);
         for (index, blob) in blobs.iter().enumerate() {
             if self.is_relieved(*here) {
                 return false;
             }
-            let (id, bytes, earlier) = (blob.position.id, charge(blob.body.len()), chosen.get(&blob.mailbox).cloned());
+            let (id, bytes) = (blob.position.id, charge(blob.body.len()));
             let has_refused = |to: &Candidate| memory.has_refused(&Target::Store(to.store.clone()), id, now);
             let is_refused = neighbours.iter().any(|(to, _)| has_refused(to));
             let fitting = neighbours.iter_mut().filter(|(to, clock)| {
                 let stays_emptier = here.is_none_or(|here| here.transferable_to(&to.capacity()) >= bytes);
                 id.time() <= *clock && stays_emptier && !has_refused(to)
             });
-            let preferred = earlier.clone().unwrap_or_else(|| self.store.moves.last(&blob.mailbox));
+            let last = || self.store.moves.recent(&blob.mailbox).into_iter().next();
+            let preferred = chosen.get(&blob.mailbox).cloned().or_else(last);
             match choose(fitting.map(|(to, _)| to), bytes, preferred.as_ref()) {
-                Some(to) if earlier.is_none_or(|earlier| earlier.as_ref() == Some(&to.store)) => {
-                    chosen.insert(blob.mailbox, Some(to.store.clone()));
+                Some(to) => {
+                    chosen.insert(blob.mailbox, to.store.clone());
                     *here = here.map(|here| here.minus(bytes));
                     to.assign(index, bytes);
                 }
-                None if is_refused => {}
-                _ => drop(chosen.insert(blob.mailbox, None)),
+                None => has_room &= is_refused,
             }
         }
-        chosen.values().all(Option::is_some)
+        has_room
     }
 
     /// Transfers a neighbour's share of the blobs. An evacuation needs no journal, because its node accepts no blobs and
@@ -242,13 +232,16 @@ impl Offload {
         let target = Target::Store(to.store.clone());
         let blobs: Vec<_> = to.share.iter().map(|index| blobs[*index].clone()).collect();
         let sent = if let Purpose::Evacuate(devices) = purpose {
-            let sent = self.transfer(&target, Transfer { blobs: &blobs, devices, here }, lease).await?;
+            let sent = self
+                .transfer(&target, Transfer { blobs: &blobs, devices, here, timeout: STORE_TIMEOUT }, lease)
+                .await?;
             sent.unwrap_or_else(|| Sent { closed: true, ..Sent::default() })
         } else {
             let entry = JournalEntry::new(target, blobs.iter().map(item).collect());
             let _in_flight = self.in_flight.begin(&entry, Instant::now());
             self.journal.write(&entry).await?;
-            self.offer(entry, blobs, here, lease).await?
+            // New blobs wait for this move, so a slow answer is left to the recovery.
+            self.offer(entry, blobs, here, SLOW_AFTER, lease).await?
         };
         Ok((to.store.clone(), sent))
     }

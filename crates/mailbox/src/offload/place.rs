@@ -103,7 +103,7 @@ impl Offload {
         let max = self.store.blobs.spare_bytes().map_or(max, |spare| max.min(used + spare));
         let parts = [self.settings.threshold, self.settings.refuse.unwrap_or(0.0)];
         let [threshold, limit] = parts.map(|part| (max as f64 * part) as u64);
-        Ok(Some(MailRoom { used, max, threshold, limit }))
+        Ok(Some(MailRoom { used, max, threshold, limit, is_volatile: !self.context.is_durable }))
     }
 
     /// Asks the node of another store how full that is. Returns `None` if it accepts no blobs, or does not answer.

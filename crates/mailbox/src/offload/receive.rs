@@ -1,5 +1,6 @@
 //! Accepts blobs that federated clusters offer, and those that other nodes of this cluster move here.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -7,31 +8,56 @@ use futures::future::{join_all, try_join_all};
 
 use super::existing_copies::ExistingCopies;
 use super::send::reason;
-use super::{Offload, codec, span};
+use super::{Offload, Unmovable, codec, span};
 use crate::nodes::convert;
 use crate::purges::Subject;
 use crate::span::Timer;
 use waystation_cluster::proto::{MailMoveOutcome, MailMoved, MailMoving};
 use waystation_domain::clock::Millis;
-use waystation_domain::mailbox::{
-    BlobId, BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, Stamp, Usage, charge,
-};
+use waystation_domain::mailbox::{BlobId, BlobPosition, MailboxKey, Quota, QuotaExceeded, Stamp, Usage, charge};
 use waystation_domain::offload::{StorageCapacity, expiry_tolerance};
 use waystation_observe::metrics::count;
-use waystation_store::{CopyState, Import, MessageState, StoreError, TransferBlob};
+use waystation_platform::time;
+use waystation_store::{CopyState, Import, StoreError, TransferBlob};
 
 /// Number of moves between clusters that an accepted blob may have, this one included.
 const MAX_HOPS: u8 = 1;
 
+/// How long blobs from a clock that is ahead wait for this node's clock to reach their time. Beyond it they get a new
+/// time, and may overtake blobs in other stores. It is less than the sender waits for the answer.
+const MAX_CLOCK_WAIT: Duration = Duration::from_secs(25);
+
 /// Kind of the [`Remote`](crate::nodes::Remote) that offers blobs. Which one it is makes no difference.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Origin {
-    /// Another node of this cluster.
+    /// Another node of this cluster that makes room.
     Node,
+    /// Another node of this cluster that is evacuated, and so cannot keep what this node refuses.
+    LeavingNode,
     /// A federated cluster.
     Cluster,
     /// A node of a federated cluster that leaves service, and so cannot keep what this node refuses.
     LeavingCluster,
+}
+
+impl Origin {
+    pub fn is_near(self) -> bool {
+        matches!(self, Self::Node | Self::LeavingNode)
+    }
+
+    /// Whether the blobs can stay where they are.
+    fn can_keep(self) -> bool {
+        matches!(self, Self::Node | Self::Cluster)
+    }
+}
+
+/// A blob that has arrived.
+pub struct Arrival {
+    pub blob: TransferBlob,
+    /// The owner of the device, for a device mailbox.
+    pub client: Option<String>,
+    /// The epochs of the purges that have spared it at its former store.
+    pub spared_by: Vec<u64>,
 }
 
 /// Outcome for a blob, and the id under which its message is stored here.
@@ -43,8 +69,16 @@ impl Offload {
     pub async fn receive(&self, moving: Vec<MailMoving>, from: Origin) -> Vec<MailMoved> {
         let traced = Timer::start().map(|timer| (timer, moving.clone()));
         let ids: Vec<_> = moving.iter().map(|blob| blob.place.clone().unwrap_or_default().id).collect();
-        let is_leaving = from == Origin::Cluster && moving.iter().all(|blob| blob.leaving);
-        let from = if is_leaving { Origin::LeavingCluster } else { from };
+        let from = match from {
+            Origin::Cluster if moving.iter().all(|blob| blob.leaving) => Origin::LeavingCluster,
+            Origin::Node if moving.iter().all(|blob| blob.source_max == 0) => Origin::LeavingNode,
+            from => from,
+        };
+        let times = moving.iter().filter_map(|blob| Some(convert::position_from(blob.place.as_ref()?)?.id.time()));
+        let lead = times.map(|time| time.since(time::now())).filter(|lead| *lead <= MAX_CLOCK_WAIT).max();
+        if let Some(lead) = lead.filter(|lead| !lead.is_zero()) {
+            tokio::time::sleep(lead).await;
+        }
         let _receiving = self.receiving.read().await;
         let outcomes = match self.receive_all(moving, from).await {
             Ok(outcomes) => outcomes,
@@ -72,11 +106,10 @@ impl Offload {
     }
 
     async fn receive_all(&self, moving: Vec<MailMoving>, from: Origin) -> Result<Vec<Received>, StoreError> {
-        let refuse = match from {
-            Origin::Node => Some(1.0),
-            Origin::Cluster | Origin::LeavingCluster => self.settings.refuse,
-        };
-        let Some(refuse) = refuse.filter(|_| self.context.accepts_blobs() && !self.context.is_draining()) else {
+        let refuse = if from.is_near() { Some(1.0) } else { self.settings.refuse };
+        let is_unsafe = from.can_keep() && !self.context.is_durable && moving.iter().any(|blob| blob.is_durable);
+        let is_open = self.context.accepts_blobs() && !self.context.is_draining() && !is_unsafe;
+        let Some(refuse) = refuse.filter(|_| is_open) else {
             return Ok(vec![(MailMoveOutcome::Closed, None); moving.len()]);
         };
         if moving.iter().any(|blob| blob.shared_store == self.context.cluster.store.as_str()) {
@@ -86,24 +119,21 @@ impl Offload {
             );
             return Ok(vec![(MailMoveOutcome::Closed, None); moving.len()]);
         }
-        let rebalances = from == Origin::Node && moving.iter().any(|blob| blob.source_max > 0);
         // These blobs keep the timestamps of another clock, so a purge that this store learnt later might hit them wrongly.
         let subjects = moving.iter().filter_map(|blob| convert::mailbox_from(&blob.mailbox).map(Subject::Mailbox));
-        if rebalances && !self.purges.learn(&subjects.collect::<Vec<_>>()).await {
+        if from.is_near() && !self.purges.learn(&subjects.collect::<Vec<_>>()).await {
             return Ok(vec![(MailMoveOutcome::Full, None); moving.len()]);
-        }
-        if from == Origin::Node {
-            self.import_entries(&moving.iter().flat_map(|blob| blob.earlier.clone()).collect::<Vec<_>>()).await?;
         }
         let at = self.context.moment();
         let mut last = Stamp::default();
         let sources: Vec<_> =
             moving.iter().map(|blob| StorageCapacity { used: blob.source_used, max: blob.source_max }).collect();
         let mut taking = Vec::with_capacity(moving.len());
-        for one in moving {
+        for mut one in moving {
+            let spared_by = std::mem::take(&mut one.spared_by);
             let device = (one.client_id.clone(), one.device_id.clone());
             let is_fit = |blob: &TransferBlob| match from {
-                Origin::Node => true,
+                Origin::Node | Origin::LeavingNode => true,
                 Origin::Cluster => (blob.position.rank == 0 || blob.mailbox.is_attachment()) && blob.hops == MAX_HOPS,
                 Origin::LeavingCluster => blob.hops == MAX_HOPS,
             };
@@ -118,23 +148,23 @@ impl Offload {
                 // them on the other node too.
                 self.store.add_device(&device.0, &device.1).await?;
             }
-            taking.push(Some((blob, client)));
+            taking.push(Some(Arrival { blob, client, spared_by }));
         }
-        let staying = taking.iter().map(async |one| match one {
-            Some((blob, client)) => self.must_stay(blob, client.as_deref(), rebalances).await,
-            None => Ok(false),
-        });
-        let staying = try_join_all(staying.collect::<Vec<_>>()).await?;
-        let known = taking.iter().map(|one| one.as_ref().map(|(blob, _)| (blob.mailbox, blob.position.id.message())));
-        let existing = if from == Origin::Node { Vec::new() } else { self.existing_copies(known).await };
+        let known = taking.iter().map(|one| one.as_ref().map(|it| (it.blob.mailbox, it.blob.position.id.message())));
+        let existing = if from.is_near() { Vec::new() } else { self.existing_copies(known).await };
+        // The purge time is by this node's clock, which may differ from that of the blob's node. So the blob is only
+        // refused; its node gets the purge itself.
+        let purged =
+            taking.iter().map(async |one| if let Some(one) = one { self.is_purged(one).await } else { Ok(false) });
+        let purged = try_join_all(purged.collect::<Vec<_>>()).await?;
         // This is read after the blobs have arrived. So of two clusters that offer each other a message, at least one
         // finds its own offer here.
         let offered = &self.journal.offered().await?;
         let mut capacity = self.capacity().await?;
         let mut existing = existing.into_iter();
-        let taken = join_all(taking.into_iter().zip(sources).zip(staying).map(|((taking, source), must_stay)| {
+        let taken = join_all(taking.into_iter().zip(sources).zip(purged).map(|((taking, source), is_purged)| {
             let existing = existing.next().unwrap_or_default();
-            let fits = taking.as_ref().is_some_and(|(blob, ..)| {
+            let fits = taking.as_ref().is_some_and(|Arrival { blob, .. }| {
                 let bytes = charge(blob.body.len());
                 let fits = !capacity.would_exceed(refuse, bytes) && !self.would_swap(source, capacity, bytes);
                 capacity = capacity.plus(if fits { bytes } else { 0 });
@@ -143,32 +173,25 @@ impl Offload {
             async move {
                 match taking {
                     None => (MailMoveOutcome::Unfit, None),
-                    Some((blob, _)) if must_stay || offered.contains(blob.mailbox, blob.position.id.message()) => {
+                    Some(Arrival { blob, .. })
+                        if is_purged || offered.contains(blob.mailbox, blob.position.id.message()) =>
+                    {
                         (MailMoveOutcome::Moving, None)
                     }
-                    Some((blob, client)) => {
-                        self.import(blob, client.as_deref(), fits, existing, from).await.unwrap_or_else(|error| {
-                            self.context.store_failed("import", &error);
-                            (MailMoveOutcome::Failed, None)
-                        })
-                    }
+                    Some(arrival) => self.import(&arrival, fits, existing, from).await.unwrap_or_else(|error| {
+                        self.context.store_failed("import", &error);
+                        (MailMoveOutcome::Failed, None)
+                    }),
                 }
             }
         }));
         Ok(taken.await)
     }
 
-    /// Whether a blob must stay where it is, because it may be purged or would only return to even out the stores.
-    async fn must_stay(&self, blob: &TransferBlob, client: Option<&str>, rebalances: bool) -> Result<bool, StoreError> {
-        let (mailbox, id) = (blob.mailbox, blob.position.id);
-        // The purge time is by this node's clock, which may differ from that of the blob's node. So the blob is only
-        // refused; its node gets the purge itself.
-        let is_purged = id.time() <= self.purges.purged_until(&mailbox, client).await?;
-        if is_purged || !rebalances {
-            return Ok(is_purged);
-        }
-        let states = self.store.blobs.message_states(mailbox, vec![id.message()], self.context.moment());
-        Ok(states.await? == [MessageState::Forwarded])
+    /// Whether a purge that this store knows may cover a blob.
+    pub(super) async fn is_purged(&self, Arrival { blob, client, spared_by }: &Arrival) -> Result<bool, StoreError> {
+        let purges = self.purges.all_of(&blob.mailbox, client.as_deref()).await?;
+        Ok(purges.iter().any(|purge| blob.position.id.time().0 <= purge.until_ms && !spared_by.contains(&purge.epoch)))
     }
 
     /// Whether accepting a blob of `bytes` would only force this store to offload one of its own, although the offering
@@ -178,17 +201,14 @@ impl Offload {
         source.max > 0 && here.would_exceed(self.settings.threshold, bytes) && source.transferable_to(&here) == 0
     }
 
-    /// `client`: the owner of the device, for a device mailbox.
     async fn import(
         &self,
-        blob: TransferBlob,
-        client: Option<&str>,
+        arrival: &Arrival,
         fits: bool,
         existing: ExistingCopies,
         from: Origin,
     ) -> Result<Received, StoreError> {
-        let mailbox = blob.mailbox;
-        let position = blob.position;
+        let blob @ &TransferBlob { mailbox, position, .. } = &arrival.blob;
         let at = self.context.moment();
         let ends = blob.expires.unwrap_or_else(|| at.expiry_of(position.id.time()));
         match existing {
@@ -211,34 +231,25 @@ impl Offload {
                 _ => (MailMoveOutcome::Full, None),
             });
         }
-        let quota = match from {
+        let quota = match from.can_keep() && !mailbox.is_attachment() {
             // Such a blob can stay where it is, so it leaves the end of the mailbox to new senders.
-            Origin::Cluster if !mailbox.is_attachment() => self.context.fair(self.context.quota(), Usage::MAX),
+            true => self.context.fair(self.context.quota(), Usage::MAX),
             // No limit of a mailbox applies to an attachment, or to a stored blob that has nowhere else to go.
-            _ => Quota { total_bytes: self.context.quota().total_bytes, ..Quota::UNLIMITED },
+            false => Quota { total_bytes: self.context.quota().total_bytes, ..Quota::UNLIMITED },
         };
-        let metrics = &self.context.metrics;
-        let bytes = charge(blob.body.len());
-        Ok(match self.store.blobs.import(blob, quota, at).await? {
+        let Some(imported) = self.store_arrival(arrival, quota).await? else {
+            return Ok((MailMoveOutcome::Moving, None));
+        };
+        Ok(match imported {
             Import::Stored => {
-                self.context.count_blobs(1, 0);
-                self.store.list_attachments(&[mailbox]).await?;
-                // A purge may have run just before the blob was stored. One that is recorded after this check finds the
-                // blob itself.
-                if position.id.time() <= self.purges.purged_until(&mailbox, client).await? {
-                    self.remove(mailbox, position.id.message()).await?;
-                    return Ok((MailMoveOutcome::Moving, None));
-                }
-                metrics.offload.blobs_received.inc();
-                metrics.offload.bytes_received.inc_by(bytes);
-                self.delivery.blob_stored(mailbox, position, true);
+                self.store.moves.arrived.fetch_add(1, Ordering::Relaxed);
+                // The blob may be older than those that the next run would skip.
+                [&self.passed, &self.unmovable].iter().for_each(|skipped| *skipped.lock() = Unmovable::default());
+                self.context.metrics.offload.blobs_received.inc();
+                self.context.metrics.offload.bytes_received.inc_by(charge(blob.body.len()));
                 (MailMoveOutcome::Taken, Some(position.id))
             }
-            Import::Duplicate(here) => {
-                // The node that stored it may have died before it announced it.
-                self.delivery.blob_stored(mailbox, BlobPosition { id: here, ..position }, true);
-                (MailMoveOutcome::Taken, Some(here))
-            }
+            Import::Duplicate(here) => (MailMoveOutcome::Taken, Some(here)),
             // In an evacuation a repeated message does not extend the life of the first copy.
             Import::ExpiresEarlier(here, there) if from != Origin::Cluster || self.lasts_as_long(there, ends) => {
                 (MailMoveOutcome::Taken, Some(here))
@@ -252,14 +263,27 @@ impl Offload {
         })
     }
 
-    /// Deletes a blob that was just stored and must not be here, without a tombstone.
-    pub(super) async fn remove(&self, mailbox: MailboxKey, message: MessageKey) -> Result<(), StoreError> {
-        let forgotten = self.store.blobs.ack(mailbox, vec![message], self.context.moment(), Duration::ZERO).await?;
-        // If the blob was gone already, its deletion was counted there.
-        if forgotten.iter().any(Option::is_some) {
-            self.context.count_blobs(0, 1);
+    /// Imports a blob and announces it. Returns `None` if a purge has covered it meanwhile.
+    pub(super) async fn store_arrival(&self, arrival: &Arrival, quota: Quota) -> Result<Option<Import>, StoreError> {
+        let TransferBlob { mailbox, position, .. } = arrival.blob;
+        let imported = self.store.blobs.import(arrival.blob.clone(), quota, self.context.moment()).await?;
+        let id = match imported {
+            Import::Stored => position.id,
+            // The node that stored it may have died before it announced it.
+            Import::Duplicate(id) | Import::ExpiresEarlier(id, _) => id,
+            Import::Tombstone | Import::Expired | Import::Refused(_) => return Ok(Some(imported)),
+        };
+        self.context.count_blobs((imported == Import::Stored).into(), 0);
+        self.store.list_attachments(&[mailbox]).await?;
+        // A purge may have run just before the blob was stored. One that is recorded after this check finds the blob
+        // itself. The blob leaves no tombstone, because only its former store can tell whether it is purged.
+        if imported == Import::Stored && self.is_purged(arrival).await? {
+            let deleted = self.store.blobs.ack(mailbox, vec![id.message()], self.context.moment(), Duration::ZERO);
+            self.context.count_blobs(0, deleted.await?.iter().flatten().count() as u64);
+            return Ok(None);
         }
-        Ok(())
+        self.delivery.blob_stored(mailbox, BlobPosition { id, ..position }, true);
+        Ok(Some(imported))
     }
 
     /// Whether a copy that expires at `there` may replace one that expires at `ends`: it lasts as long, or almost.

@@ -2,11 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use futures::future::try_join_all;
 use tokio::time::Instant;
 
 use super::Offload;
-use super::journal::{Item, JournalEntry};
+use super::journal::{Item, JournalEntry, item};
+use super::send::OFFER_TIMEOUT;
 use crate::local_store::{LeaseGuard, Target};
+use crate::nodes::Ack;
+use crate::session::Receipts;
 use waystation_store::{MessageState, StoreError};
 
 impl Offload {
@@ -40,10 +44,7 @@ impl Offload {
     }
 
     pub(super) fn is_reachable(&self, target: &Target) -> bool {
-        match target {
-            Target::Cluster(cluster) => self.context.cluster.federation.linked_clusters().contains(cluster),
-            Target::Store(store) => *store != self.context.cluster.store && self.nodes.node_of(store).is_some(),
-        }
+        target.store() != Some(&self.context.cluster.store) && self.acks.is_reachable(target)
     }
 
     /// Recovers all journal entries of a target until it stops answering. Blobs that are still here are offered to it
@@ -66,48 +67,38 @@ impl Offload {
 
     /// Recovers one entry as far as the target answers; false if it stops answering.
     async fn recover_entry(&self, entry: JournalEntry, lease: &LeaseGuard) -> Result<bool, StoreError> {
-        let store = &self.store.blobs;
-        let mut blobs = Vec::new();
-        let mut acknowledged = Vec::<Item>::new();
-        let mut vanished = Vec::new();
+        let (mut blobs, mut acknowledged) = (Vec::new(), Vec::new());
         for (mailbox, id) in entry.items.iter().copied() {
-            let at = self.context.moment();
-            let state = store.message_states(mailbox, vec![id.message()], at).await?.into_iter().next();
-            match state {
-                Some(MessageState::Live(position)) => match store.get_for_transfer(mailbox, position, at).await? {
-                    Some(blob) => blobs.push(blob),
-                    // It may have been acknowledged between the two reads. The next recovery finds its tombstone.
-                    None => vanished.push((mailbox, id)),
-                },
-                Some(MessageState::Tombstone) => acknowledged.push((mailbox, id)),
-                // A message that expired here may still be stored at the target, which had another copy of it before.
-                Some(MessageState::Forwarded | MessageState::Absent) | None => {}
+            if let Some(blob) = self.store.blob_of(mailbox, id.message()).await? {
+                blobs.push(blob);
+                continue;
             }
+            // A message that expired here may still be stored at the target, which had another copy of it before.
+            let states = self.store.blobs.message_states(mailbox, vec![id.message()], self.context.moment()).await?;
+            acknowledged.extend((states == [MessageState::Tombstone]).then_some((mailbox, id)));
         }
-        let mut open: Vec<Item> = blobs.iter().map(|blob| (blob.mailbox, blob.position.id)).collect();
-        let (unconfirmed, is_silent) = self.forward_acks(&entry.target, acknowledged).await;
-        open.extend(unconfirmed.into_iter().chain(vanished));
-        let mut answers = !is_silent;
-        let entry = JournalEntry { items: open, ..entry };
+        self.owe_acks(&entry.target, acknowledged).await?;
+        let entry = JournalEntry { items: blobs.iter().map(item).collect(), ..entry };
         self.journal.write(&entry).await?;
-        if answers && !blobs.is_empty() {
-            let count = blobs.len();
-            tracing::info!(cluster = %entry.target, blobs = count, "repeating an offer of blobs whose answer was lost");
-            // A store of this cluster that lacks the blobs takes them only if it is still the emptier one.
-            let here = if matches!(entry.target, Target::Store(_)) { Some(self.capacity().await?) } else { None };
-            let sent = self.offer(entry, blobs, here, lease).await?;
-            tracing::debug!(?sent, "recovered an offer of blobs");
-            answers = !sent.broken_off;
+        if blobs.is_empty() {
+            return Ok(true);
         }
-        Ok(answers)
+        let count = blobs.len();
+        tracing::info!(cluster = %entry.target, blobs = count, "repeating an offer of blobs whose answer was lost");
+        // A store of this cluster that lacks the blobs takes them only if it is still the emptier one.
+        let here = if matches!(entry.target, Target::Store(_)) { Some(self.capacity().await?) } else { None };
+        let sent = self.offer(entry, blobs, here, OFFER_TIMEOUT, lease).await?;
+        tracing::debug!(?sent, "recovered an offer of blobs");
+        Ok(!sent.broken_off)
     }
 
-    /// Forwards acknowledgments to a target. Returns the messages that it did not confirm, and whether it stopped
-    /// answering.
-    pub(super) async fn forward_acks(&self, target: &Target, mut items: Vec<Item>) -> (Vec<Item>, bool) {
-        let messages = items.iter().map(|(mailbox, id)| (*mailbox, id.message()));
-        let (confirmed, is_silent) = self.acks.forward_each(&target.encode(), messages).await;
-        items.retain(|(mailbox, id)| !confirmed.contains(&(*mailbox, id.message())));
-        (items, is_silent)
+    /// Owes a target the acknowledgments of messages that were deleted here while they were offered to it.
+    pub(super) async fn owe_acks(&self, target: &Target, items: Vec<Item>) -> Result<(), StoreError> {
+        let owe = |(mailbox, id): Item| async move {
+            let author = self.acks.author_of(mailbox, id.message()).await?;
+            let ack = Ack { mailbox, message: id.message(), receipts: Receipts::None, author: author.as_ref() };
+            self.acks.owe(ack, std::slice::from_ref(target)).await
+        };
+        try_join_all(items.into_iter().map(owe)).await.map(drop)
     }
 }

@@ -10,9 +10,8 @@ use futures::{FutureExt, StreamExt};
 use tokio::time::Instant;
 
 use super::Offload;
-use super::journal::Item;
-use super::select::{BATCH, Batch, Refusers, Scope, Selection, may_move};
-use super::send::Sent;
+use super::select::{BATCH, Batch, Scope, Selection, may_move};
+use super::send::{OFFER_TIMEOUT, Sent};
 use crate::local_store::{LeaseGuard, Target};
 use waystation_domain::mailbox::charge;
 use waystation_store::StoreError;
@@ -83,7 +82,6 @@ struct Finished {
     target: Target,
     /// Bytes that its blobs were charged.
     bytes: u64,
-    refusers: HashMap<Item, Refusers>,
     sent: Result<Sent, StoreError>,
 }
 
@@ -135,14 +133,14 @@ impl Offload {
                 (None, Goal::Below(_)) => break,
             };
             // No batch is in flight, or the node stops.
-            let Some(Some(Finished { target, bytes, refusers, sent })) = finished else { break };
+            let Some(Some(Finished { target, bytes, sent })) = finished else { break };
             in_flight -= bytes;
             let sent = sent?;
             progress.add_sent(&target, &sent);
             if sent.closed {
                 selection.close(target.clone());
             }
-            self.try_others(&mut selection, &target, sent.refused, refusers).await?;
+            self.try_others(&mut selection, sent.refused).await?;
             if matches!(goal, Goal::Below(_)) {
                 tokio::time::sleep(begun.elapsed().max(MIN_PAUSE)).await;
             }
@@ -162,9 +160,10 @@ impl Offload {
         let target = batch.entry.target.clone();
         let bytes = batch.bytes();
         let stop = self.context.supervisor.token();
-        let sent = stop.run_until_cancelled(self.offer(batch.entry, batch.blobs, batch.here, &lease)).await?;
+        let sent =
+            stop.run_until_cancelled(self.offer(batch.entry, batch.blobs, batch.here, OFFER_TIMEOUT, &lease)).await?;
         drop(batch.guard);
-        Some(Finished { target, bytes, refusers: batch.refusers, sent })
+        Some(Finished { target, bytes, sent })
     }
 
     fn finish_later(self: &Arc<Self>, mut batches: Batches) {

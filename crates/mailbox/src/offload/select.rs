@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
-use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::Offload;
@@ -12,12 +11,9 @@ use crate::local_store::{BlobHeader, Target};
 use waystation_domain::mailbox::attachment::MAX_CHUNKS;
 use waystation_domain::mailbox::charge;
 use waystation_domain::offload::{StorageCapacity, most_free};
-use waystation_store::{AgeCursor, MessageState, PageLimit, StoreError, TransferBlob};
+use waystation_store::{AgeCursor, PageLimit, StoreError, TransferBlob};
 
 pub const BATCH: PageLimit = PageLimit { blobs: 256, bytes: 1 << 20 };
-
-/// Targets that refused a blob during this selection.
-pub type Refusers = SmallVec<[Target; 2]>;
 
 /// Which blobs a run may move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,7 +42,7 @@ pub struct Selection {
     closed: BTreeSet<Target>,
     /// Blobs that were read and not offered yet, or were refused and go to other targets. No more are read until these
     /// are gone.
-    waiting: VecDeque<(TransferBlob, Refusers)>,
+    waiting: VecDeque<TransferBlob>,
 }
 
 struct OpenTarget {
@@ -62,8 +58,6 @@ pub struct Batch {
     /// See [`Selection::here`].
     pub here: Option<StorageCapacity>,
     pub guard: OfferGuard,
-    /// Targets that refused some of the blobs before.
-    pub refusers: HashMap<Item, Refusers>,
 }
 
 impl Batch {
@@ -96,50 +90,30 @@ impl Offload {
             if selection.waiting.is_empty() && !self.read_on(selection).await? {
                 return Ok(None);
             }
-            let Some((target, chosen)) = self.choose(selection, bytes) else {
+            let Some((target, mut blobs)) = self.choose(selection, bytes) else {
                 // Blobs that no target accepts are skipped; blobs that wait for a busy target stay.
                 if selection.waiting.is_empty() { continue } else { return Ok(None) }
             };
             // This includes blobs whose last offer is still open: if it fails, the next run offers them again.
             selection.has_offered = true;
             let offered = self.journal.offered().await?;
-            let items = chosen.iter().map(|(blob, _)| item(blob));
-            let items = items.filter(|(mailbox, id)| !offered.contains(*mailbox, id.message())).collect();
-            let entry = JournalEntry::new(target, items);
+            blobs.retain(|blob| !offered.contains(blob.mailbox, blob.position.id.message()));
+            let entry = JournalEntry::new(target, blobs.iter().map(item).collect());
             let guard = self.in_flight.begin(&entry, Instant::now()).filter(|_| !entry.items.is_empty());
             let Some(guard) = guard else { continue };
             // The entry is durable before the offer is sent: a blob that is stored there too is never forgotten here.
             self.journal.write(&entry).await?;
-            let mut blobs = Vec::with_capacity(chosen.len());
-            let mut refusers = HashMap::new();
-            for (blob, by) in chosen.into_iter().filter(|(blob, _)| entry.items.contains(&item(blob))) {
-                if !by.is_empty() {
-                    refusers.insert(item(&blob), by);
-                }
-                blobs.push(blob);
-            }
-            return Ok(Some(Batch { entry, blobs, here: selection.here, guard, refusers }));
+            return Ok(Some(Batch { entry, blobs, here: selection.here, guard }));
         }
     }
 
     /// Queues blobs that a target refused for other targets, if any has not refused them.
-    pub(super) async fn try_others(
-        &self,
-        selection: &mut Selection,
-        target: &Target,
-        refused: Vec<Item>,
-        mut refusers: HashMap<Item, Refusers>,
-    ) -> Result<(), StoreError> {
+    pub(super) async fn try_others(&self, selection: &mut Selection, refused: Vec<Item>) -> Result<(), StoreError> {
         let open = self.open_for(selection);
-        for item in refused {
-            let mut by = refusers.remove(&item).unwrap_or_default();
-            by.push(target.clone());
-            if open.keys().any(|other| !by.contains(other)) {
-                let states = self.store.blobs.message_states(item.0, vec![item.1.message()], self.context.moment());
-                let Some(MessageState::Live(position)) = states.await?.pop() else { continue };
+        for (mailbox, id) in refused {
+            if open.keys().any(|other| !self.targets.lock().has_refused(other, id, Instant::now())) {
                 // Reads the blob again: it may have been delivered or deleted meanwhile.
-                let blob = self.store.blobs.get_for_transfer(item.0, position, self.context.moment()).await?;
-                selection.waiting.extend(blob.map(|blob| (blob, by)));
+                selection.waiting.extend(self.store.blob_of(mailbox, id.message()).await?);
             }
         }
         Ok(())
@@ -175,14 +149,14 @@ impl Offload {
                 .blobs
                 .into_iter()
                 .filter(|blob| scope == Scope::Everything || (may_move(blob) && !is_in_conflict(blob)));
-            selection.waiting.extend(blobs.map(|blob| (blob, Refusers::new())));
+            selection.waiting.extend(blobs);
         }
         Ok(true)
     }
 
     /// Takes the first blobs that go to one target, about this many bytes, and returns them with that target. Drops
     /// blobs that no target accepts.
-    fn choose(&self, selection: &mut Selection, bytes: u64) -> Option<(Target, Vec<(TransferBlob, Refusers)>)> {
+    fn choose(&self, selection: &mut Selection, bytes: u64) -> Option<(Target, Vec<TransferBlob>)> {
         let now = Instant::now();
         let mut open = self.open_for(selection);
         let load = |target: &Target| (target.clone(), self.in_flight.load_of(target, selection.in_flight, now));
@@ -196,9 +170,8 @@ impl Offload {
         let mut chosen = Vec::new();
         let mut body_bytes = 0;
         let mut needed = bytes;
-        for (blob, by) in std::mem::take(&mut selection.waiting) {
-            let accepts = |target: &Target| !by.contains(target) && !memory.has_refused(target, blob.position.id, now);
-            let accepting = open.iter().filter(|(target, _)| accepts(target));
+        for blob in std::mem::take(&mut selection.waiting) {
+            let accepting = open.iter().filter(|(target, _)| !memory.has_refused(target, blob.position.id, now));
             let Some(target) = self.emptiest(accepting.map(|(target, open)| (target, &open.capacity))) else {
                 continue;
             };
@@ -211,13 +184,13 @@ impl Offload {
                 body_bytes += blob.body.len();
                 needed = needed.saturating_sub(charge(blob.body.len()));
                 to = Some(target);
-                chosen.push((blob, by));
+                chosen.push(blob);
             } else {
-                selection.waiting.push_back((blob, by));
+                selection.waiting.push_back(blob);
             }
         }
         let to = to?;
-        let bytes = chosen.iter().map(|(blob, _)| charge(blob.body.len())).sum();
+        let bytes = chosen.iter().map(|blob| charge(blob.body.len())).sum();
         memory.offered(&to, bytes, now);
         Some((to, chosen))
     }

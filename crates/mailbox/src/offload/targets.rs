@@ -29,6 +29,8 @@ pub struct Targets {
     closed: HashMap<Target, Instant>,
     /// Target, time and bytes.
     offers: Vec<(Target, Instant, u64)>,
+    /// The storage use that each target last reported, unless it has been offered blobs since.
+    noted: HashMap<Target, u64>,
 }
 
 impl Targets {
@@ -62,6 +64,13 @@ impl Targets {
     pub fn offered(&mut self, target: &Target, bytes: u64, now: Instant) {
         self.offers.retain(|(_, at, _)| now.duration_since(*at) < LAG);
         self.offers.push((target.clone(), now, bytes));
+        self.noted.remove(target);
+    }
+
+    /// Notes the storage use that a target reports. Returns whether blobs may have been deleted there since the last
+    /// call.
+    pub fn note_use(&mut self, target: Target, used: u64, now: Instant) -> bool {
+        self.unreported(&target, now) > 0 || self.noted.insert(target, used) != Some(used)
     }
 
     /// Returns the bytes offered to a target that its reported use may not include.
@@ -90,6 +99,15 @@ mod tests {
         assert!(!targets.has_refused(&a, id, now + REFUSAL_MEMORY));
         targets.close(&a, now);
         assert!(targets.is_closed(&a, now) && !targets.is_closed(&b, now) && !targets.is_closed(&a, now + CLOSED_TIME));
+    }
+
+    #[test]
+    fn a_target_whose_use_stays_the_same_is_asked_about_nothing_until_it_gets_blobs() {
+        let (a, now) = (Target::Cluster(crate::ClusterName("a".into())), Instant::now());
+        let mut targets = Targets::default();
+        assert_eq!([5, 5, 4, 4].map(|used| targets.note_use(a.clone(), used, now)), [true, false, true, false]);
+        targets.offered(&a, 1, now);
+        assert_eq!([now, now + LAG, now + LAG].map(|at| targets.note_use(a.clone(), 4, at)), [true, true, false]);
     }
 
     #[test]

@@ -12,13 +12,14 @@ use tokio::task::spawn_blocking;
 use super::journal::{Item, JournalEntry};
 use super::receive::Origin;
 use super::select::BATCH;
-use super::send::Transfer;
+use super::send::{OFFER_TIMEOUT, Transfer};
 use super::{Goal, Offload, codec};
 use crate::context::Context;
 use crate::context::tests::{context, sharing};
 use crate::local_store::{BlobHeader, Target};
 use crate::parts::Parts;
-use waystation_cluster::proto::MailMoveOutcome;
+use crate::purges::Subject;
+use waystation_cluster::proto::{MailMoveOutcome, MailMoving};
 use waystation_cluster::testing::FakeClient;
 use waystation_config::{Config, FederationConfig};
 use waystation_domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, SenderKey};
@@ -119,22 +120,10 @@ async fn one_blob(parts: &Parts) -> TransferBlob {
 }
 
 #[tokio::test]
-async fn no_blob_moves_to_a_neighbour_while_an_earlier_one_of_its_mailbox_stays() {
-    let [(parts, offload), _] = siblings();
-    fill(&parts, 3, BlobHeader::encode("s")).await;
-    let all = parts.store.blobs.oldest(None, 0, BATCH, parts.context.moment()).await.unwrap().blobs;
-    for (selected, moving) in [(&all[..2], 2), (&all[1..], 0)] {
-        let mut blobs = selected.to_vec();
-        offload.keep_order(&mut blobs).await.unwrap();
-        assert_eq!(blobs.len(), moving);
-    }
-}
-
-#[tokio::test]
 async fn a_node_refuses_blobs_that_come_from_its_own_store() {
     let [(parts, a), (_, b)] = siblings();
-    let transfer = Transfer { blobs: &[one_blob(&parts).await], devices: &super::Devices::new(), here: None };
-    let moving = a.encode(transfer, |blob| TransferBlob { hops: 1, ..blob.clone() });
+    let (blobs, devices) = (&[one_blob(&parts).await], &super::Devices::new());
+    let moving = a.encode(Transfer { blobs, devices, here: None, timeout: OFFER_TIMEOUT }, Some(1));
     for from in [Origin::Node, Origin::Cluster] {
         assert_eq!(b.receive(moving.clone(), from).await[0].outcome(), MailMoveOutcome::Closed);
     }
@@ -159,4 +148,26 @@ async fn a_node_offers_nothing_while_another_of_its_store_has_the_lease() {
     assert_eq!(a.journal.entries().await.unwrap(), []);
     a.relieve(true).await.unwrap();
     assert_eq!(b.journal.entries().await.unwrap().len(), 1);
+}
+
+#[tokio::test]
+async fn a_blob_from_a_clock_that_is_ahead_waits_and_keeps_its_id() {
+    let ([(source, _), _], [(target, offload), _]) = (siblings(), siblings());
+    let mut blob = one_blob(&source).await;
+    blob.position.id = blob.position.id.shifted(50);
+    offload.receive(vec![codec::encode(&blob, 0, source.context.moment())], Origin::Node).await;
+    let stored = target.store.blob_of(blob.mailbox, blob.position.id.message()).await.unwrap();
+    assert_eq!(stored.unwrap().position, blob.position);
+}
+
+#[tokio::test]
+async fn a_blob_that_a_purge_has_spared_is_accepted_although_it_seems_to_predate_the_purge() {
+    let ([(source, _), _], [(target, offload), _]) = (siblings(), siblings());
+    let blob = one_blob(&source).await;
+    target.purges.purge(Subject::Mailbox(blob.mailbox), None).await.unwrap();
+    let epoch = target.purges.all_of(&blob.mailbox, None).await.unwrap()[0].epoch;
+    for (spared_by, outcome) in [(epoch - 1, MailMoveOutcome::Moving), (epoch, MailMoveOutcome::Taken)] {
+        let moving = MailMoving { spared_by: vec![spared_by], ..codec::encode(&blob, 0, source.context.moment()) };
+        assert_eq!(offload.receive(vec![moving], Origin::Node).await[0].outcome(), outcome);
+    }
 }

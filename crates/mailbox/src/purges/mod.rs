@@ -313,13 +313,8 @@ impl Purges {
         Ok(None)
     }
 
-    /// Returns the time up to which a mailbox has been purged, as far as this node knows. For a device's mailbox,
-    /// `client` is the id of the client that the device belongs to.
-    pub async fn purged_until(&self, mailbox: &MailboxKey, client: Option<&str>) -> Result<Millis, StoreError> {
-        Ok(Millis(self.all_of(mailbox, client).await?.iter().map(|purge| purge.until_ms).max().unwrap_or(0)))
-    }
-
     /// Returns the latest purge of a mailbox, and for an attachment also the erasure of the user who has uploaded it.
+    /// For a device's mailbox, `client` is the id of the client that the device belongs to.
     pub async fn all_of(&self, mailbox: &MailboxKey, client: Option<&str>) -> Result<Vec<MailPurge>, StoreError> {
         let subject = client.map_or(Subject::Mailbox(*mailbox), Subject::Devices);
         let (purge, erasure) = tokio::try_join!(self.latest(subject, |_| true), self.erasure_of_uploader(mailbox))?;

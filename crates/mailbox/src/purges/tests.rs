@@ -54,7 +54,7 @@ async fn an_older_purge_does_not_replace_the_record_of_a_newer_one() {
     };
     let purges = purges(&blobs, newer);
     assert_eq!(purges.apply(&purge(1)).await, Ok(Purged::NOTHING));
-    assert_eq!(purges.purged_until(&mailbox, None).await, Ok(Millis(now.0 + 2)));
+    assert_eq!(purges.all_of(&mailbox, None).await.unwrap()[0].until_ms, now.0 + 2);
 }
 
 #[tokio::test]
@@ -119,7 +119,8 @@ impl Node {
     }
 
     async fn purged_until(&self) -> Millis {
-        self.parts.purges.purged_until(&MailboxKey::blobs("m"), None).await.unwrap()
+        let purges = self.parts.purges.all_of(&MailboxKey::blobs("m"), None).await.unwrap();
+        Millis(purges.first().map_or(0, |purge| purge.until_ms))
     }
 }
 

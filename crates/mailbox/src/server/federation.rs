@@ -1,10 +1,11 @@
 //! Handles frames and requests of federated clusters. Those for other stores are forwarded inside this cluster, and
 //! never to another one.
 
-use super::{Handler, Server, ack_reply, busy, decode_ack, decode_holds, decode_known, done, failed, malformed};
+use super::{Handler, Server, ack_reply, busy, decode_holds, decode_known, done, failed, malformed};
 use crate::ClusterName;
 use crate::acks::Requester;
-use crate::nodes::Remote;
+use crate::local_store::Target;
+use crate::nodes::{Ack, Remote};
 use crate::purges::Subject;
 use crate::session::Location;
 use waystation_cluster::convert::principal_from;
@@ -61,7 +62,8 @@ impl FederationHandler for Handler {
 
     fn cluster_up(&self, cluster: &ClusterName) {
         self.0.nodes.pending.link_up(Remote::Cluster(cluster.clone()));
-        self.0.offload.reconcile_soon();
+        self.0.acks.send_owed_to(Target::Cluster(cluster.clone()));
+        self.0.offload.recover_soon();
     }
 
     fn cluster_removed(&self, cluster: &ClusterName) {
@@ -80,7 +82,7 @@ impl Server {
     async fn answer_for_all(&self, caller: Caller, question: Body) -> Result<reply::Body, StoreError> {
         match question {
             Body::MailAck(ack) => {
-                let Some(ack) = decode_ack(&ack) else { return Ok(malformed()) };
+                let Some(ack) = Ack::decode(&ack) else { return Ok(malformed()) };
                 if self.acks.is_void(ack.author).await? {
                     return Ok(done(0));
                 }
@@ -98,7 +100,7 @@ impl Server {
                     let by = Requester::Cluster(tenant);
                     let unconfirmed = self.acks.unconfirmed(ack.mailbox, &confirmed, by).await?;
                     if !unconfirmed.is_empty() {
-                        self.acks.write_tombstone(ack, &unconfirmed.stores).await?;
+                        self.acks.write_tombstone(ack, &unconfirmed).await?;
                     }
                 }
                 Ok(ack_reply(result))
@@ -110,6 +112,7 @@ impl Server {
                 }
                 Ok(reply::Body::MailHeld(held))
             }
+            Body::MailKnown(known) if !known.mailboxes.is_empty() => self.offload.copies_in_cluster(known).await,
             Body::MailKnown(known) => match decode_known(&known) {
                 Some((mailbox, messages)) => {
                     Ok(reply::Body::MailDone(self.acks.look_up(mailbox, messages, &[]).await?.into()))

@@ -21,7 +21,7 @@ use super::offload::Offload;
 use super::parts::Parts;
 use super::purges::{Purges, Subject};
 use super::refused_senders::RefusedSenders;
-use super::session::{Location, Receipts};
+use super::session::Location;
 use waystation_cluster::FrameHandler;
 use waystation_cluster::links::MailboxHandler;
 use waystation_cluster::links::pending_requests::busy;
@@ -228,7 +228,7 @@ impl Server {
     }
 
     async fn answer_ack(&self, ack: &MailAck) -> Result<reply::Body, StoreError> {
-        let decoded = decode_ack(ack).filter(|_| ack.further.len() < MAX_ACK_BATCH);
+        let decoded = Ack::decode(ack).filter(|_| ack.further.len() < MAX_ACK_BATCH);
         let further: Option<Vec<_>> = ack.further.iter().copied().map(convert::message_from).collect();
         let Some((first, further)) = decoded.zip(further) else { return Ok(malformed()) };
         if self.acks.is_void(first.author).await? {
@@ -282,16 +282,6 @@ impl Server {
         };
         Ok(reply::Body::MailDone(known.into()))
     }
-}
-
-fn decode_ack(ack: &MailAck) -> Option<Ack<'_>> {
-    let receipts = match ack {
-        MailAck { quiet: true, .. } => Receipts::None,
-        MailAck { received: true, .. } => Receipts::Received,
-        MailAck { .. } => Receipts::Delivered,
-    };
-    let (mailbox, message) = (convert::mailbox_from(&ack.mailbox)?, convert::message_from(ack.message)?);
-    Some(Ack { mailbox, message, receipts, author: ack.author.as_ref() })
 }
 
 fn decode_holds(holds: &MailHolds) -> Vec<MailboxKey> {

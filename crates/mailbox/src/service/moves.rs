@@ -1,6 +1,6 @@
 //! The calls that move blobs and records to another store: offloading, moving into a database, and evacuation.
 
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -86,6 +86,12 @@ impl MailboxService {
     #[must_use]
     pub fn staying_nodes(&self) -> &AtomicU64 {
         &self.inner.offload.staying
+    }
+
+    /// The number of blobs that have moved here from other stores since this node started.
+    #[must_use]
+    pub fn arrived_blobs(&self) -> u64 {
+        self.inner.parts.store.moves.arrived.load(Ordering::Relaxed)
     }
 
     /// Waits for the blobs that others are moving or posting here, deletes expired ones, and returns how many are left.

@@ -3,11 +3,21 @@
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 
-use super::PendingAck;
+use super::{MailboxKind, Receipts};
 use waystation_cluster::proto::Done;
+use waystation_domain::mailbox::MessageKey;
 
 /// Maximum number of requests in flight to one holder.
 const TURNS: usize = 64;
+
+/// An acknowledgment that a client sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PendingAck {
+    pub kind: MailboxKind,
+    pub message: MessageKey,
+    /// Receipts that the sender may get for it.
+    pub receipts: Receipts,
+}
 
 /// The acknowledgments for one holder. The queue needs no limit of its own, because the number of acknowledgments in
 /// progress is already limited.

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::backlog::Backlog;
 use super::inline::{Inline, InlineBlobs};
 use super::mark_delay::{ExpectedAck, MarkDelay};
-use super::pending_acks::PendingAcks;
+use super::pending_marks::PendingMarks;
 use super::recently_sent::{DedupResult, RecentlySent};
 use super::{Holder, Holders, Location, MailboxKind};
 use crate::MAX_PURGE_AUTHORS;
@@ -70,9 +70,8 @@ struct RemoteHolder {
     location: Location,
     cursors: Cursors,
     retry: Retry,
-    /// Acknowledgments and delivery marks that it has not confirmed. They are sent before the next page is read from
-    /// it.
-    pending: PendingAcks,
+    /// Delivery marks that it has not confirmed. They are sent before the next page is read from it.
+    pending: PendingMarks,
     /// An upper bound on how far its clock was ahead of this node's at the last page, in milliseconds. `None` if the
     /// holder has not reported its time.
     clock_lead: Option<i64>,
@@ -123,12 +122,11 @@ impl DeliveryState {
     }
 
     /// Takes the inline blobs that have not already been delivered from a page. The flag is true if they can be
-    /// delivered at once: no blob lies between them and the cursors, and no holder must first be read or sent
-    /// acknowledgments.
+    /// delivered at once: no blob lies between them and the cursors, and no holder must first be read.
     pub fn take_inline(&mut self) -> (Vec<(Holder, StoredBlob)>, bool) {
         let kind = MailboxKind::Blobs;
         let (batch, is_gapless) = std::mem::take(&mut self.inline).after(|holder| self.cursor(kind, holder));
-        let is_due = |other: &RemoteHolder| other.cursors[kind as usize].has_more || other.pending.has_acks();
+        let is_due = |other: &RemoteHolder| other.cursors[kind as usize].has_more;
         (batch, is_gapless && !self.here[kind as usize].has_more && !self.others.iter().any(is_due))
     }
 
@@ -150,7 +148,7 @@ impl DeliveryState {
                 location: location.clone(),
                 cursors: Cursors::default(),
                 retry: Retry::default(),
-                pending: PendingAcks::default(),
+                pending: PendingMarks::default(),
                 clock_lead: None,
                 purges: Default::default(),
                 distant: matches!(location, Location::Federated(..)).then(Box::default),
@@ -311,8 +309,8 @@ impl DeliveryState {
         Some(self.others.get(holder.index()?)?.location.clone())
     }
 
-    /// Returns the unconfirmed acknowledgments of a holder; `None` for this node.
-    pub fn pending_acks(&mut self, holder: Holder) -> Option<&mut PendingAcks> {
+    /// Returns the unconfirmed delivery marks of a holder; `None` for this node.
+    pub fn pending_marks(&mut self, holder: Holder) -> Option<&mut PendingMarks> {
         self.other_mut(holder).map(|other| &mut other.pending)
     }
 
@@ -373,7 +371,7 @@ impl DeliveryState {
 
     /// Records an acknowledgment. Returns the holders that are known to have copies of the message.
     pub fn acknowledge(&mut self, kind: MailboxKind, message: MessageKey) -> SmallVec<[Holder; 2]> {
-        self.others.iter_mut().for_each(|other| other.pending.remove_mark(message));
+        self.others.iter_mut().for_each(|other| other.pending.remove(message));
         if kind == MailboxKind::Blobs {
             self.mark_delay.acknowledged(message, Instant::now());
         }

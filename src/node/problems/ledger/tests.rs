@@ -12,7 +12,7 @@ fn node() -> NodeId {
 }
 
 fn stating(run: u64, store: u64, origin: Origin, previous_run: u64) -> LiveRun {
-    let report = StoreReport::Stated(Statement { store, origin, previous_run, is_evacuated: false });
+    let report = StoreReport::Stated(Statement::new(store, origin, previous_run));
     LiveRun { run, shares_store: false, report }
 }
 
@@ -124,6 +124,27 @@ fn a_loss_ends_when_the_store_is_back_or_a_backup_is_restored() {
 }
 
 #[test]
+fn a_restore_is_a_loss_until_it_is_dismissed_if_blobs_have_moved_to_the_node_since_its_backup() {
+    let of = |run, statement| LiveRun { report: StoreReport::Stated(statement), ..empty(run) };
+    let first = of(FIRST, Statement { last_arrival: 15, ..Statement::new(FIRST, Origin::Created, 0) });
+    let restored = |run, up_to| {
+        of(
+            run,
+            Statement { last_arrival: 99, restored_arrivals: Some(up_to), ..Statement::new(run, Origin::Restored, 0) },
+        )
+    };
+    assert!(!Observer::of(&[first, restored(30, 15)]).has_loss());
+    assert!(!Observer::of(&[first, of(20, Statement::new(20, Origin::Restored, 0))]).has_loss(), "release 0.5.0");
+    let (mut observer, mut down) = (Observer::of(&[first, empty(20), restored(30, 14)]), Observer::of(&[]));
+    down.returns_to(&observer);
+    assert!(observer.has_loss() && down.has_loss());
+    assert_eq!(observer.ledger.nodes_in_doubt(&observer.live), [node()].into());
+    observer.dismiss().unwrap();
+    observer.sees(restored(30, 14));
+    assert!(!observer.has_loss());
+}
+
+#[test]
 fn a_node_that_has_left_nothing_behind_may_come_back_empty() {
     let mut observer = Observer::of(&[empty(FIRST)]);
     let mut down = observer.clone();
@@ -137,7 +158,7 @@ fn a_node_that_has_left_nothing_behind_may_come_back_empty() {
 
 #[test]
 fn an_evacuated_node_may_be_killed_and_come_back_empty() {
-    let evacuated = Statement { store: FIRST, origin: Origin::Created, previous_run: 0, is_evacuated: true };
+    let evacuated = Statement { is_evacuated: true, ..Statement::new(FIRST, Origin::Created, 0) };
     let mut observer = Observer::of(&[LiveRun { report: StoreReport::Stated(evacuated), ..empty(FIRST) }]);
     observer.misses(FIRST, false, false);
     assert!(!observer.lists_as_lost(Duration::ZERO));

@@ -1,8 +1,8 @@
 //! The ledger as text, in gossip and on disk: a heading, and a line for each entry.
 //!
 //! In gossip, the heading is the node's statement in JSON. The line of an entry has these words: node, topic,
-//! generation or time, store, state, and the time of that state. Readers skip unknown lines and extra words, so later
-//! releases may add both.
+//! generation or time, store, state, the time of that state, and the last arrival if there was one. Readers skip unknown
+//! lines and extra words, so later releases may add both.
 
 use super::{Entry, Key, Ledger, Live, State, Statement, StoreReport, Topic, has_expired, is_live};
 use waystation_domain::clock::Millis;
@@ -11,7 +11,7 @@ use waystation_domain::clock::Millis;
 /// other node.
 const MAX_GOSSIP_BYTES: usize = 4096;
 
-const TOPICS: [(Topic, &str); 2] = [(Topic::Run, "run"), (Topic::Damage, "damage")];
+const TOPICS: [(Topic, &str); 3] = [(Topic::Run, "run"), (Topic::Damage, "damage"), (Topic::Moves, "moves")];
 
 const STATES: [(State, &str); 7] = [
     (State::Open, "open"),
@@ -68,14 +68,25 @@ impl Ledger {
     }
 }
 
-fn line(Key { node, topic, at }: &Key, Entry { store, state, since }: &Entry) -> String {
-    format!("{node} {} {at} {store} {} {}\n", word(&TOPICS, topic), word(&STATES, state), since.0)
+fn line(Key { node, topic, at }: &Key, Entry { store, state, since, last_arrival }: &Entry) -> String {
+    let arrival = if *last_arrival > 0 { format!(" {last_arrival}") } else { String::new() };
+    format!("{node} {} {at} {store} {} {}{arrival}\n", word(&TOPICS, topic), word(&STATES, state), since.0)
 }
 
 fn read(line: &str) -> Option<(Key, Entry)> {
-    let [node, topic, at, store, state, since, ..] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
+    let words: Vec<_> = line.split(' ').collect();
+    let [node, topic, at, store, state, since, ref more @ ..] = words[..] else { return None };
+    let last_arrival = more.first().and_then(|word| word.parse().ok()).unwrap_or(0);
     let key = Key { node: node.parse().ok()?, topic: named(&TOPICS, topic)?, at: at.parse().ok()? };
-    Some((key, Entry { store: store.parse().ok()?, state: named(&STATES, state)?, since: Millis(since.parse().ok()?) }))
+    Some((
+        key,
+        Entry {
+            store: store.parse().ok()?,
+            state: named(&STATES, state)?,
+            since: Millis(since.parse().ok()?),
+            last_arrival,
+        },
+    ))
 }
 
 fn word<T: PartialEq>(table: &[(T, &'static str)], value: &T) -> &'static str {
