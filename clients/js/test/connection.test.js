@@ -1,6 +1,9 @@
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { randomBytes } from "node:crypto";
+import dns from "node:dns";
+import { once } from "node:events";
+import { createServer } from "node:net";
 import { test } from "node:test";
 import { promisify } from "node:util";
 import timers from "@sinonjs/fake-timers";
@@ -50,6 +53,21 @@ for (const [moment, count] of [["before", 4], ["after", 1]]) {
     await alice.close();
   });
 }
+
+test("an address that hangs does not hide the next address of its name", async (t) => {
+  const { port } = new URL((await startNode(t)).url);
+  const hanging = createServer((socket) => socket.on("error", () => {}).resume()).listen(port, "127.0.0.2");
+  await once(hanging, "listening");
+  t.after(() => hanging.close());
+  const { lookup } = dns;
+  const addresses = ["127.0.0.2", "127.0.0.1"].map((address) => ({ address, family: 4 }));
+  t.mock.method(dns, "lookup", (host, ...rest) => {
+    return host === "relay.test" ? process.nextTick(rest.at(-1), null, addresses) : lookup(host, ...rest);
+  });
+  const alice = startUser(t, { url: `ws://relay.test:${port}` }, { answerTimeoutMs: 2000 });
+  await alice.caughtUp();
+  assert.equal(alice.reconnects[0], "unresponsive");
+});
 
 test("a client passes over outdated, foreign and silent servers, and says why", async (t) => {
   const servers = [

@@ -1,5 +1,6 @@
 //! Opens and closes a client's WebSocket to a relay, over TCP or TLS.
 
+use std::convert::Infallible;
 use std::fmt::Debug;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::LazyLock;
@@ -9,7 +10,7 @@ use futures::StreamExt;
 use http::HeaderValue;
 use http::header::{AUTHORIZATION, USER_AGENT};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpSocket, TcpStream, lookup_host};
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
@@ -19,10 +20,14 @@ use super::arrivals::{BusyAt, Watched};
 use super::error::ClientError;
 use super::url::RelayUrl;
 use waystation_domain::causes::with_causes;
-use waystation_outbound::Outbound;
+use waystation_outbound::{ATTEMPT_DELAY, Order, Outbound, last_known, look_up, race};
 
 /// Timeout for opening a connection, and again for the answer to its handshake or registration.
 pub const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long one address of a name may take to open a WebSocket before the next is tried beside it. The kernel of a node
+/// that hangs still accepts connections.
+const OPEN_DELAY: Duration = Duration::from_secs(3);
 
 /// Timeout for the relay's half of the closing handshake.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -84,32 +89,44 @@ pub async fn open(
     options: ConnectOptions,
     access: &Access,
 ) -> Result<WebSocket, ClientError> {
-    let config = WebSocketConfig::default().read_buffer_size(options.read_buffer_bytes).write_buffer_size(0);
-    let mut request = websocket_url.into_client_request()?;
-    request.headers_mut().insert(USER_AGENT, HeaderValue::from_static(waystation_outbound::USER_AGENT));
-    request.headers_mut().extend(access.authorization.clone().map(|value| (AUTHORIZATION, value)));
+    let authority = url.authority();
+    // A refusal is an answer too, so it ends the race.
+    let attempt = |place| async move {
+        Ok::<_, Infallible>(open_in(Order::From(place), url, websocket_url, options, access).await)
+    };
     in_time(OPEN_TIMEOUT, async {
-        let transport: Box<dyn Transport> = if url.is_tls() {
-            let connected = access.outbound.connect_tls(&url.authority(), OPEN_TIMEOUT).await;
-            Box::new(connected.map_err(|error| ClientError::Tls(with_causes(&*error)))?)
-        } else {
-            Box::new(connect_tcp(&url.authority(), options.source).await?)
-        };
-        Ok(client_async_with_config(request, Watched::new(transport, access.busy_at.clone()), Some(config)).await?.0)
+        let Ok(opened) = race(OPEN_DELAY, || last_known(&authority).len(), attempt).await;
+        opened
     })
     .await
 }
 
-async fn connect_tcp(authority: &str, source: Option<IpAddr>) -> Result<TcpStream, ClientError> {
-    let unresolved = |cause| ClientError::Resolve { authority: authority.into(), cause };
-    let mut last = None;
-    for address in lookup_host(authority).await.map_err(unresolved)? {
-        match connect_address(address, source).await {
-            Ok(stream) => return Ok(stream),
-            Err(error) => last = Some(error),
-        }
-    }
-    Err(last.unwrap_or_else(|| unresolved(std::io::ErrorKind::NotFound.into())))
+async fn open_in(
+    order: Order,
+    url: &RelayUrl,
+    websocket_url: &str,
+    options: ConnectOptions,
+    access: &Access,
+) -> Result<WebSocket, ClientError> {
+    let config = WebSocketConfig::default().read_buffer_size(options.read_buffer_bytes).write_buffer_size(0);
+    let mut request = websocket_url.into_client_request()?;
+    request.headers_mut().insert(USER_AGENT, HeaderValue::from_static(waystation_outbound::USER_AGENT));
+    request.headers_mut().extend(access.authorization.clone().map(|value| (AUTHORIZATION, value)));
+    let transport: Box<dyn Transport> = if url.is_tls() {
+        let connected = access.outbound.connect_tls(&url.authority(), order, OPEN_TIMEOUT).await;
+        Box::new(connected.map_err(|error| ClientError::Tls(with_causes(&*error)))?)
+    } else {
+        Box::new(connect_tcp(&url.authority(), order, options.source).await?)
+    };
+    Ok(client_async_with_config(request, Watched::new(transport, access.busy_at.clone()), Some(config)).await?.0)
+}
+
+async fn connect_tcp(authority: &str, order: Order, source: Option<IpAddr>) -> Result<TcpStream, ClientError> {
+    let found = look_up(authority).await.map_err(|cause| ClientError::Resolve { authority: authority.into(), cause });
+    let mut addresses = order.arrange(found?);
+    // A source address reaches only its own family, and the first error is the one that is reported.
+    addresses.sort_by_key(|address| source.is_some_and(|source| source.is_ipv4() != address.is_ipv4()));
+    race(ATTEMPT_DELAY, || addresses.len(), |place| connect_address(addresses[place], source)).await
 }
 
 async fn connect_address(address: SocketAddr, source: Option<IpAddr>) -> Result<TcpStream, ClientError> {

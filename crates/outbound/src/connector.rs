@@ -1,25 +1,30 @@
 //! Opens the connection for a URL: directly, or as a tunnel through the proxy (RFC 9110, section 9.3.6).
 
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use http::uri::Scheme;
 use http::{StatusCode, Uri};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder, MaybeHttpsStream};
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tower::{BoxError, Service, ServiceExt};
+use tower::{BoxError, Service, ServiceExt, service_fn};
 
 use super::proxy::Proxy;
-use super::resolver::{Forbidden, Resolver, literal};
+use super::race::{Order, connect_any, race};
+use super::resolver::Resolver;
 
 /// Most addresses of one host to which a tunnel through the proxy is attempted.
 const MAX_TUNNELS: usize = 4;
+
+/// The head start of a tunnel to one address. It includes the connection to the proxy.
+const TUNNEL_DELAY: Duration = Duration::from_secs(1);
 
 /// Longest head of a proxy's answer, in bytes.
 const MAX_HEAD_BYTES: usize = 8192;
@@ -33,6 +38,26 @@ pub fn beneath<T>(stream: &MaybeHttpsStream<T>) -> &T {
         MaybeHttpsStream::Http(plain) => plain,
         MaybeHttpsStream::Https(tls) => tls.inner().get_ref().0.inner(),
     }
+}
+
+/// Returns a connector for a gRPC channel to a URL of the operator. It uses no proxy, and leaves TLS and the time-out
+/// to the channel.
+#[must_use]
+pub fn tcp_connector() -> impl Service<Uri, Response = TokioIo<TcpStream>, Error = BoxError, Future = Connecting> + Send
+{
+    service_fn(|url| tcp(Resolver::unrestricted(Order::RandomInFamily), url, Duration::MAX))
+}
+
+type Connecting = BoxFuture<'static, Result<TokioIo<TcpStream>, BoxError>>;
+
+/// Connects to the host of `url`. The time-out begins once its addresses are known.
+fn tcp(resolver: Resolver, url: Uri, timeout: Duration) -> Connecting {
+    Box::pin(async move {
+        let port = url.port_u16().unwrap_or(if url.scheme() == Some(&Scheme::HTTPS) { 443 } else { 80 });
+        let addresses = resolver.resolve(url.host().unwrap_or_default(), port).await?;
+        let connected = tokio::time::timeout(timeout, connect_any(&addresses)).await;
+        Ok(TokioIo::new(connected.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "the host does not answer"))??))
+    })
 }
 
 /// Connects to the addresses that its resolver allows.
@@ -71,11 +96,7 @@ impl Connector {
     }
 
     async fn directly(&self, resolver: Resolver, url: Uri) -> Result<Stream, BoxError> {
-        // `HttpConnector` does not ask its resolver about an IP address.
-        if url.host().and_then(literal).is_some_and(|ip| !resolver.allows(ip)) {
-            return Err(Forbidden.into());
-        }
-        Ok(MaybeHttpsStream::Http(self.tcp(HttpConnector::new_with_resolver(resolver)).oneshot(url).await?))
+        Ok(MaybeHttpsStream::Http(tcp(resolver, url, self.timeout).await?))
     }
 
     /// Opens a `CONNECT` tunnel through the proxy.
@@ -85,22 +106,22 @@ impl Connector {
             return self.tunnel(proxy, &format!("{host}:{port}")).await;
         }
         // Give the proxy checked addresses and not the name, which it might resolve to a private address.
-        let mut addresses = self.resolver.resolve(host).await?;
+        let mut addresses = self.resolver.resolve(host, port).await?;
+        addresses.truncate(MAX_TUNNELS);
         addresses.sort_by_key(SocketAddr::is_ipv6);
-        let mut last_error = BoxError::from(Forbidden);
-        for mut address in addresses.into_iter().take(MAX_TUNNELS) {
-            address.set_port(port);
-            match self.tunnel(proxy, &address.to_string()).await {
-                Ok(stream) => return Ok(stream),
-                Err(error) => last_error = error,
-            }
-        }
-        Err(last_error)
+        let targets: Vec<_> = addresses.iter().map(SocketAddr::to_string).collect();
+        race(TUNNEL_DELAY, || targets.len(), |place| self.tunnel(proxy, &targets[place])).await
+    }
+
+    fn reach(&self, proxy: &Proxy) -> BoxFuture<'static, Result<Stream, BoxError>> {
+        let timeout = self.timeout;
+        let direct = service_fn(move |url| tcp(Resolver::unrestricted(Order::RandomInFamily), url, timeout));
+        Box::pin(self.with_tls(direct).oneshot(proxy.uri.clone()))
     }
 
     /// Asks for one tunnel. hyper-util's `Tunnel` would hide the status of a refusal.
     async fn tunnel(&self, proxy: &Proxy, target: &str) -> Result<Stream, BoxError> {
-        let mut stream = TokioIo::new(self.with_tls(self.tcp(HttpConnector::new())).oneshot(proxy.uri.clone()).await?);
+        let mut stream = TokioIo::new(self.reach(proxy).await?);
         let login = proxy.authorization.iter().flat_map(|value| value.to_str());
         let login: String = login.flat_map(|value| ["Proxy-Authorization: ", value, "\r\n"]).collect();
         stream.write_all(format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n{login}\r\n").as_bytes()).await?;
@@ -114,13 +135,6 @@ impl Connector {
             Some(_) if head.len() < MAX_HEAD_BYTES => Ok(stream.into_inner()),
             _ => Err("the proxy's answer is too long, or not HTTP".into()),
         }
-    }
-
-    fn tcp<R>(&self, mut http: HttpConnector<R>) -> HttpConnector<R> {
-        http.enforce_http(false);
-        http.set_nodelay(true);
-        http.set_connect_timeout(Some(self.timeout));
-        http
     }
 }
 

@@ -3,12 +3,16 @@
 //! | file | content |
 //! |---|---|
 //! | `connector` | connects directly or through the proxy |
+//! | `names` | looks up names, and outlasts a name server that fails |
 //! | `proxy` | `HTTPS_PROXY` and `NO_PROXY` |
+//! | `race` | tries the addresses of a name side by side |
 //! | `resolver` | the addresses that a client may call |
 //! | `roots`, `verifier` | the authorities and certificates that are trusted |
 
 mod connector;
+mod names;
 mod proxy;
+mod race;
 mod resolver;
 mod roots;
 mod verifier;
@@ -33,8 +37,11 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tower::{BoxError, ServiceExt};
 
+pub use connector::tcp_connector;
 use connector::{Connector, beneath};
+pub use names::{last_known, look_up};
 pub use proxy::Proxy;
+pub use race::{ATTEMPT_DELAY, Order, connect_any, race};
 pub use resolver::{Forbidden, Resolver, is_in_domain, is_loopback};
 pub use roots::{add_roots, public_roots, system_roots};
 use verifier::Verifier;
@@ -83,7 +90,7 @@ impl Outbound {
     /// # Errors
     /// When the TLS library rejects its configuration, which does not depend on the operator's settings.
     pub fn client(&self, connecting: Duration) -> Result<OutboundClient, rustls::Error> {
-        self.restricted_client(Resolver::unrestricted(), connecting)
+        self.restricted_client(Resolver::unrestricted(Order::RandomInFamily), connecting)
     }
 
     /// Returns a client that calls only the addresses that `resolver` allows.
@@ -102,9 +109,10 @@ impl Outbound {
     pub async fn connect_tls(
         &self,
         authority: &str,
+        order: Order,
         connecting: Duration,
     ) -> Result<impl AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin + use<>, BoxError> {
-        let connector = self.connector(Resolver::unrestricted(), connecting)?.secured();
+        let connector = self.connector(Resolver::unrestricted(order), connecting)?.secured();
         Ok(TokioIo::new(connector.oneshot(format!("https://{authority}").parse()?).await?))
     }
 
@@ -120,7 +128,7 @@ impl Outbound {
         connecting: Duration,
         prepare: &mut (dyn FnMut(&TcpStream) + Send),
     ) -> Result<impl AsyncRead + AsyncWrite + Send + Unpin + use<>, BoxError> {
-        let connector = self.connector(Resolver::shuffling(), connecting)?;
+        let connector = self.connector(Resolver::unrestricted(Order::Random), connecting)?;
         let stream = match is_raw {
             true => MaybeHttpsStream::Http(connector.oneshot(url).await?),
             false => connector.secured().oneshot(url).await?,
@@ -206,7 +214,8 @@ mod tests {
                 tokio::io::copy(&mut head.as_bytes(), &mut stream).await.unwrap();
                 stream
             };
-            let (called, _stream) = tokio::join!(outbound.connect_tls(&target, Duration::from_secs(60)), answer);
+            let (called, _stream) =
+                tokio::join!(outbound.connect_tls(&target, Order::Random, Duration::from_secs(60)), answer);
             assert!(called.unwrap_err().to_string().contains(expected), "{expected}");
         }
     }

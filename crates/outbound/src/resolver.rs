@@ -4,17 +4,15 @@
 //! The connection is made to the same addresses that were checked, so DNS rebinding cannot get around the check.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
-use futures::future::BoxFuture;
-use hyper_util::client::legacy::connect::dns::Name;
 use ipnet::IpNet;
-use rand::seq::SliceRandom;
 use tokio::sync::Semaphore;
 use tower::BoxError;
 
+use super::names;
+use super::race::Order;
 use waystation_domain::address::{canonical, is_global};
 
 /// Most DNS look-ups at once. Each occupies one of the blocking threads that also read the store, and a client can
@@ -39,15 +37,17 @@ pub struct Resolver {
     is_allowed: Arc<dyn Fn(IpAddr) -> bool + Send + Sync>,
     /// The domains whose names a proxy may resolve unchecked, or `None` for all hosts.
     trusted: Option<Arc<[String]>>,
-    look_ups: Arc<Semaphore>,
-    shuffles: bool,
+    /// The limit for names that clients choose. It is `None` for the operator's names, which are remembered.
+    look_ups: Option<Arc<Semaphore>>,
+    order: Order,
 }
 
 impl Resolver {
     /// Allows public addresses, and those in `networks`. A proxy may resolve the names in the `trusted` domains.
     #[must_use]
     pub fn public(networks: Vec<IpNet>, trusted: &[String]) -> Self {
-        Self::new(move |ip| is_global(ip) || networks.iter().any(|network| network.contains(&ip)), Some(trusted))
+        let is_allowed = move |ip| is_global(ip) || networks.iter().any(|network| network.contains(&ip));
+        Self { look_ups: Some(Arc::new(Semaphore::new(MAX_LOOK_UPS))), ..Self::new(is_allowed, Some(trusted)) }
     }
 
     /// Allows loopback, and the addresses in `networks`.
@@ -56,18 +56,13 @@ impl Resolver {
         Self::new(move |ip| ip.is_loopback() || networks.iter().any(|network| network.contains(&ip)), Some(&[]))
     }
 
-    pub(super) fn unrestricted() -> Self {
-        Self::new(|_| true, None)
-    }
-
-    /// Allows all addresses, and returns them in random order.
-    pub(super) fn shuffling() -> Self {
-        Self { shuffles: true, ..Self::unrestricted() }
+    pub(super) fn unrestricted(order: Order) -> Self {
+        Self { order, ..Self::new(|_| true, None) }
     }
 
     fn new(is_allowed: impl Fn(IpAddr) -> bool + Send + Sync + 'static, trusted: Option<&[String]>) -> Self {
-        let look_ups = Arc::new(Semaphore::new(MAX_LOOK_UPS));
-        Self { is_allowed: Arc::new(is_allowed), trusted: trusted.map(Arc::from), look_ups, shuffles: false }
+        let (is_allowed, trusted) = (Arc::new(is_allowed), trusted.map(Arc::from));
+        Self { is_allowed, trusted, look_ups: None, order: Order::RandomInFamily }
     }
 
     /// Returns a resolver that allows only the non-public addresses among those that this resolver allows.
@@ -85,7 +80,7 @@ impl Resolver {
         }
     }
 
-    pub(super) fn allows(&self, ip: IpAddr) -> bool {
+    fn allows(&self, ip: IpAddr) -> bool {
         (self.is_allowed)(canonical(ip))
     }
 
@@ -94,40 +89,22 @@ impl Resolver {
         self.trusted.as_ref().is_none_or(|domains| domains.iter().any(|domain| is_in_domain(host, domain)))
     }
 
-    /// Returns the allowed addresses of a host, at least one, with port 0.
-    pub(super) async fn resolve(&self, host: &str) -> Result<Vec<SocketAddr>, BoxError> {
-        let host = host.trim_matches(['[', ']']).to_owned();
-        let permit = self.look_ups.clone().acquire_owned().await?;
-        // The thread holds the permit, because the look-up continues even after the caller has timed out.
-        let look_up = move || -> io::Result<_> {
-            let _permit = permit;
-            (host, 0).to_socket_addrs()
+    /// Returns the allowed addresses of a host, at least one, in the order in which to try them.
+    pub(super) async fn resolve(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, BoxError> {
+        let mut found = match self.look_ups.clone().filter(|_| literal(host).is_none()) {
+            None => names::look_up(&format!("{host}:{port}")).await?,
+            Some(look_ups) => {
+                let (host, permit) = (host.to_owned(), look_ups.acquire_owned().await?);
+                // The thread holds the permit, because the look-up continues even after the caller has timed out.
+                let look_up = move || -> io::Result<_> {
+                    let _permit = permit;
+                    names::ask_system(&host)
+                };
+                names::with_port(tokio::task::spawn_blocking(look_up).await??, port)
+            }
         };
-        let found = tokio::task::spawn_blocking(look_up).await??;
-        self.select(found)
-    }
-
-    fn select(&self, found: impl Iterator<Item = SocketAddr>) -> Result<Vec<SocketAddr>, BoxError> {
-        let mut allowed: Vec<_> = found.filter(|address| self.allows(address.ip())).collect();
-        if self.shuffles {
-            allowed.shuffle(&mut rand::rng());
-        }
-        if allowed.is_empty() { Err(Forbidden.into()) } else { Ok(allowed) }
-    }
-}
-
-impl tower::Service<Name> for Resolver {
-    type Response = std::vec::IntoIter<SocketAddr>;
-    type Error = BoxError;
-    type Future = BoxFuture<'static, Result<Self::Response, BoxError>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, name: Name) -> Self::Future {
-        let this = self.clone();
-        Box::pin(async move { this.resolve(name.as_str()).await.map(Vec::into_iter) })
+        found.retain(|address| self.allows(address.ip()));
+        if found.is_empty() { Err(Forbidden.into()) } else { Ok(self.order.arrange(found)) }
     }
 }
 
@@ -152,13 +129,6 @@ pub fn is_loopback(host: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_node_that_accepts_connections_does_not_get_all_of_them() {
-        let nodes = [1, 2].map(|host| SocketAddr::from(([127, 0, 0, host], 0)));
-        let firsts: Vec<_> = (0..100).map(|_| Resolver::shuffling().select(nodes.into_iter()).unwrap()[0]).collect();
-        assert!(nodes.iter().all(|node| firsts.contains(node)));
-    }
 
     #[test]
     fn only_private_hosts_bypass_a_proxy_and_only_trusted_names_are_left_to_it() {

@@ -87,10 +87,11 @@ impl Connector {
     /// # Errors
     /// When the node cannot be reached.
     pub async fn connect(self) -> anyhow::Result<Client> {
-        let channel = self.endpoint.connect().await.map_err(|error| {
-            let reason = anyhow::Error::from(error);
-            anyhow::anyhow!("cannot reach {}: {}", shown_url(&self.endpoint.uri().to_string()), reason.root_cause())
-        })?;
+        let channel =
+            self.endpoint.connect_with_connector(waystation_outbound::tcp_connector()).await.map_err(|error| {
+                let reason = anyhow::Error::from(error);
+                anyhow::anyhow!("cannot reach {}: {}", shown_url(&self.endpoint.uri().to_string()), reason.root_cause())
+            })?;
         Ok(AdminClient::with_interceptor(channel, self.metadata).max_decoding_message_size(MAX_ANSWER_BYTES))
     }
 }

@@ -26,6 +26,7 @@ fn outside_crates_are_used_only_where_they_are_allowed() {
             "crates/cluster/",
             "crates/federation/",
             "crates/admin/",
+            "crates/observe/src/trace/export.rs",
             "src/admin_client.rs",
             "src/cli/admin",
             "src/cli/console/node.rs",

@@ -2,6 +2,7 @@
 //! messages with the JavaScript library.
 
 mod access; // TLS, tokens, Noise and the causes of failures
+mod addresses; // names with silent addresses
 mod attachments; // named files that are stored once
 mod bots; // a command for each message, and replies
 mod keys; // the key file

@@ -65,8 +65,12 @@ async function loadWs(): Promise<OpenSocket> {
   for (const name of switches) env[name] = "1";
   try {
     const { WebSocket: Socket } = await import("ws");
+    const turns = new Map<string, number>();
     return (url, token, onRefused) => {
-      const socket = new Socket(url, token ? { headers: { Authorization: `Bearer ${token}` } } : {});
+      const turn = turns.get(url) ?? 0;
+      turns.set(url, turn + 1);
+      const headers = token ? { Authorization: `Bearer ${token}` } : undefined;
+      const socket = new Socket(url, { headers, ...beginningAt(turn) });
       // Bun's replacement for ws lacks these events, and warns of a listener.
       if (onRefused && !globalThis.process.versions.bun) {
         socket.on("upgrade", ({ socket: tcp }) => Object.assign(socket, { countBytesRead: () => tcp.bytesRead || 0 }));
@@ -77,6 +81,21 @@ async function loadWs(): Promise<OpenSocket> {
   } finally {
     for (const name of switches) delete env[name];
   }
+}
+
+/**
+ * Options with which Node begins at this place among the addresses of a name. By itself it always keeps to one order,
+ * never gets past a node that accepts connections and hangs, and gives each address but the last only 250 ms.
+ */
+function beginningAt(turn: number): object {
+  const dns = globalThis.process.getBuiltinModule?.("node:dns");
+  if (!dns) return {};
+  const lookup = (host: string, options: object, done: (error: Error | null, addresses: unknown) => void) => {
+    dns.lookup(host, { ...options, all: true }, (error, all) => {
+      done(error, error ? [] : all.map((_, place) => all[(place + turn) % all.length]));
+    });
+  };
+  return { autoSelectFamily: true, lookup };
 }
 
 /** Does not wait for the node's close frame, because a frozen node would then keep the process alive. */

@@ -26,8 +26,8 @@ use waystation_platform::time;
 use waystation_security::tls::ClusterTls;
 
 use super::codec::request_body;
-use super::stream::{NodeStream, buffered, connect_any};
-use super::{Inner, Link, Links};
+use super::stream::{NodeStream, buffered};
+use super::{Inner, Link, Links, dial};
 
 /// The gRPC method of links.
 const LINK: PathAndQuery = PathAndQuery::from_static("/waystation.cluster.v1.Cluster/Link");
@@ -210,14 +210,7 @@ fn connector(inner: &Arc<Inner>, link: &Arc<Link>) -> impl FnMut(Uri) -> Connect
             if partition.is_blocked(gossip) {
                 return Err(io::Error::from(io::ErrorKind::ConnectionRefused));
             }
-            let addresses: Vec<_> = tokio::net::lookup_host(&address).await?.collect();
-            // The other node's kernel accepts, however busy the node is. After lost packets TCP pauses for seconds, so
-            // another attempt notices sooner that the network works again. Each address adds to the time, so that
-            // silent ones leave some for the last.
-            let timeout = CONNECT_TIMEOUT * addresses.len() as u32;
-            let tcp = tokio::time::timeout(timeout, connect_any(&addresses)).await??;
-            tcp.set_nodelay(true)?;
-            let tcp = buffered(tcp);
+            let tcp = buffered(dial::connect(&address, gossip).await?);
             Ok(TokioIo::new(match tls {
                 None => NodeStream::plain(tcp),
                 Some(tls) => {

@@ -11,6 +11,7 @@ pub mod bounded_codec;
 pub mod circuits;
 mod client;
 mod codec;
+mod dial;
 pub mod pending_requests;
 mod pull_permits;
 pub mod queue;

@@ -1,14 +1,12 @@
 //! The transport of a link: a TCP connection, with or without TLS.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
 use tokio_rustls::client;
 use tokio_util::either::Either;
 use tonic::transport::server::Connected;
@@ -17,9 +15,6 @@ use super::client::HTTP2_FRAME_BYTES;
 use crate::quota::Permit;
 use waystation_runtime::listener::Socket;
 use waystation_security::federation_tls::PresentedCertificates;
-
-/// How long an address may take to answer before the next one is tried.
-const ADDRESS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Most bytes that are read from the socket at once.
 const READ_BYTES: usize = 128 << 10;
@@ -135,47 +130,5 @@ impl Connected for NodeStream {
 
     fn connect_info(&self) -> Origin {
         Origin { shown: self.shown(), address: self.tcp().peer_addr().ok().map(|address| address.ip()) }
-    }
-}
-
-/// Connects to the first of these addresses of one name that answers in time. The last one may take as long as the
-/// caller waits.
-///
-/// # Errors
-/// The error of the last address, or `NotFound` if there is none.
-pub async fn connect_any(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
-    let (last, others) = addresses.split_last().ok_or(io::ErrorKind::NotFound)?;
-    for address in others {
-        if let Ok(Ok(tcp)) = timeout(ADDRESS_TIMEOUT, TcpStream::connect(address)).await {
-            return Ok(tcp);
-        }
-    }
-    TcpStream::connect(last).await
-}
-
-#[cfg(test)]
-mod tests {
-    use std::net::Ipv4Addr;
-
-    use tokio::net::{TcpListener, TcpSocket};
-
-    use super::*;
-
-    #[tokio::test]
-    async fn an_address_that_does_not_answer_leaves_time_for_the_next() {
-        let socket = TcpSocket::new_v4().unwrap();
-        socket.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
-        let full = socket.listen(0).unwrap();
-        let silent = full.local_addr().unwrap();
-        // The kernel ignores further connections once enough of them wait to be accepted.
-        let mut waiting = Vec::new();
-        while let Ok(tcp) = timeout(Duration::from_millis(100), TcpStream::connect(silent)).await {
-            waiting.push(tcp.unwrap());
-        }
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let answering = listener.local_addr().unwrap();
-        // TCP itself tries for longer.
-        let tcp = timeout(Duration::from_secs(30), connect_any(&[silent, answering])).await.unwrap().unwrap();
-        assert_eq!(tcp.peer_addr().unwrap(), answering);
     }
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use http::Uri;
 use http::uri::Scheme;
-use opentelemetry_otlp::tonic_types::transport::ClientTlsConfig;
 use opentelemetry_otlp::{
     ExporterBuildError, Protocol, SpanExporter, WithExportConfig, WithHttpConfig, WithTonicConfig,
 };
@@ -16,12 +15,13 @@ use parking_lot::Mutex;
 use rustls::RootCertStore;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
+use tonic::transport::{ClientTlsConfig, Endpoint};
 use tracing::Metadata;
 
 use super::otlp_http::Client;
 use crate::log_limiter::LogLimiter;
 use waystation_config::{OtlpProtocol, TraceConfig};
-use waystation_outbound::Outbound;
+use waystation_outbound::{Outbound, tcp_connector};
 
 /// Time-out of one request, and of the TLS handshake within it. Over gRPC it includes the retries.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -77,12 +77,14 @@ fn http(
 }
 
 fn grpc(collector: &Uri, roots: &RootCertStore) -> Result<SpanExporter, ExporterBuildError> {
-    let plain = SpanExporter::builder().with_tonic().with_endpoint(collector.to_string()).with_timeout(EXPORT_TIMEOUT);
-    if collector.scheme() != Some(&Scheme::HTTPS) {
-        return plain.build();
+    let mut endpoint = Endpoint::from(collector.clone()).connect_timeout(EXPORT_TIMEOUT).timeout(EXPORT_TIMEOUT);
+    if collector.scheme() == Some(&Scheme::HTTPS) {
+        let tls = ClientTlsConfig::new().trust_anchors(roots.roots.iter().cloned()).timeout(EXPORT_TIMEOUT);
+        endpoint = endpoint.tls_config(tls).map_err(|error| ExporterBuildError::InternalFailure(error.to_string()))?;
     }
-    let tls = ClientTlsConfig::new().trust_anchors(roots.roots.iter().cloned()).timeout(EXPORT_TIMEOUT);
-    plain.with_tls_config(tls).build()
+    // The library's own connector would wait for a silent address for minutes before it tries the next.
+    let channel = endpoint.connect_with_connector_lazy(tcp_connector());
+    SpanExporter::builder().with_tonic().with_channel(channel).with_timeout(EXPORT_TIMEOUT).build()
 }
 
 impl Export for Exporter {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rustls::ClientConfig;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{UnixStream, lookup_host};
+use tokio::net::UnixStream;
 use tokio_postgres::config::{self, SslMode as Encryption, SslNegotiation};
 use tokio_postgres::{NoTls, SimpleQueryMessage};
 
@@ -15,6 +15,7 @@ use super::endpoint::Endpoint;
 use super::error::Cause;
 use super::socket;
 use waystation_config::postgres_url::{ChannelBinding, Host, Parameters, SslMode};
+use waystation_outbound::look_up;
 
 /// The most addresses of one name that are tried.
 const MAX_ADDRESSES: usize = 8;
@@ -62,7 +63,8 @@ impl<'a> Attempt<'a> {
             Host::Unix(path) => return Ok(vec![Endpoint::Unix(path.clone())]),
             Host::Tcp { name, address: Some(address), port } => (name, vec![(*address, *port).into()]),
             Host::Tcp { name, address: None, port } => {
-                let found = async { Ok(lookup_host((name.as_str(), *port)).await?.take(MAX_ADDRESSES).collect()) };
+                let authority = format!("{name}:{port}");
+                let found = async { Ok(look_up(&authority).await?.into_iter().take(MAX_ADDRESSES).collect()) };
                 (name, self.in_time(found).await?)
             }
         };

@@ -1,0 +1,189 @@
+//! Looks up the names that the operator has configured, and remembers their addresses, so that a name server that fails
+//! does not cut this process off from servers that it knows (RFC 8767).
+
+use std::collections::HashMap;
+use std::io;
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+
+use super::resolver::literal;
+
+/// How long the name server may take before the last addresses of a name are used (RFC 8767, section 5).
+const PATIENCE: Duration = Duration::from_millis(1800);
+
+/// Most names that are remembered. A configuration has far fewer.
+const MAX_NAMES: usize = 1024;
+
+static NAMES: LazyLock<Names> = LazyLock::new(Names::default);
+
+/// The addresses of `host:port`. They are the last known ones while the name server fails or is silent.
+///
+/// # Errors
+/// If the name does not exist, or the name server fails and has never resolved it.
+pub async fn look_up(authority: &str) -> io::Result<Vec<SocketAddr>> {
+    let (host, port) = split(authority).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "no host:port"))?;
+    match literal(host) {
+        Some(ip) => Ok(vec![SocketAddr::new(ip, port)]),
+        None => Ok(with_port(NAMES.look_up(host, ask_system).await?, port)),
+    }
+}
+
+/// The addresses that [`look_up`] has last found for a name, also if its caller had given up by then.
+#[must_use]
+pub fn last_known(authority: &str) -> Vec<SocketAddr> {
+    split(authority).map(|(host, port)| with_port(NAMES.last_known(host), port)).unwrap_or_default()
+}
+
+/// Asks the system's resolver, which blocks for 10 seconds or more if the name server is silent.
+pub(super) fn ask_system(host: &str) -> io::Result<Vec<SocketAddr>> {
+    Ok((host, 0).to_socket_addrs()?.collect())
+}
+
+fn split(authority: &str) -> Option<(&str, u16)> {
+    let (host, port) = authority.rsplit_once(':')?;
+    Some((host.trim_matches(['[', ']']), port.parse().ok()?))
+}
+
+pub(super) fn with_port(mut addresses: Vec<SocketAddr>, port: u16) -> Vec<SocketAddr> {
+    addresses.iter_mut().for_each(|address| address.set_port(port));
+    addresses
+}
+
+/// Whether the name server has said that the name has no address. The standard library passes on only the text of
+/// `EAI_NONAME` and `EAI_NODATA`, which glibc, musl and macOS word differently.
+fn is_denial(error: &io::Error) -> bool {
+    let text = error.to_string();
+    ["not known", "No address", "does not resolve", "no usable address"].iter().any(|words| text.contains(words))
+}
+
+#[derive(Default)]
+struct Names(Mutex<HashMap<String, Name>>);
+
+/// The latest look-up of a name.
+#[derive(Clone)]
+struct Name {
+    asked: Instant,
+    answer: watch::Receiver<Option<io::Result<Vec<SocketAddr>>>>,
+    /// The addresses that were known when it began.
+    before: Vec<SocketAddr>,
+}
+
+impl Name {
+    fn is_pending(&self) -> bool {
+        self.answer.has_changed().is_ok() && self.answer.borrow().is_none()
+    }
+
+    fn addresses(&self) -> Vec<SocketAddr> {
+        match &*self.answer.borrow() {
+            Some(Ok(found)) => found.clone(),
+            Some(Err(error)) if is_denial(error) => Vec::new(),
+            _ => self.before.clone(),
+        }
+    }
+}
+
+impl Names {
+    async fn look_up(
+        &self,
+        host: &str,
+        ask: impl FnOnce(&str) -> io::Result<Vec<SocketAddr>> + Send + 'static,
+    ) -> io::Result<Vec<SocketAddr>> {
+        let mut name = self.begin(host, ask);
+        let (deadline, is_new) = (name.asked + PATIENCE, name.before.is_empty());
+        let answered = async { drop(name.answer.wait_for(Option::is_some).await) };
+        if is_new {
+            answered.await;
+        } else {
+            // The look-up goes on, and its answer serves the next caller.
+            timeout_at(deadline, answered).await.unwrap_or_default();
+        }
+        let addresses = name.addresses();
+        match &*name.answer.borrow() {
+            _ if !addresses.is_empty() => Ok(addresses),
+            Some(Err(error)) => Err(io::Error::new(error.kind(), error.to_string())),
+            _ => Err(io::Error::new(io::ErrorKind::NotFound, "the name has no address")),
+        }
+    }
+
+    /// Begins a look-up, or joins the one that is pending. A silent name server thus blocks one thread for each name.
+    fn begin(&self, host: &str, ask: impl FnOnce(&str) -> io::Result<Vec<SocketAddr>> + Send + 'static) -> Name {
+        let mut names = self.0.lock();
+        let before = match names.get(host) {
+            Some(name) if name.is_pending() => return name.clone(),
+            name => name.map(Name::addresses).unwrap_or_default(),
+        };
+        if names.len() >= MAX_NAMES {
+            names.clear();
+        }
+        let (sender, answer) = watch::channel(None);
+        let name = Name { asked: Instant::now(), answer, before };
+        let host = host.to_owned();
+        names.insert(host.clone(), name.clone());
+        tokio::task::spawn_blocking(move || sender.send_replace(Some(ask(&host))));
+        name
+    }
+
+    fn last_known(&self, host: &str) -> Vec<SocketAddr> {
+        self.0.lock().get(host).map(Name::addresses).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use super::*;
+
+    fn at(host: u8) -> Vec<SocketAddr> {
+        vec![([10, 0, 0, host], 0).into()]
+    }
+
+    #[tokio::test]
+    async fn addresses_outlast_a_name_server_that_fails_and_not_one_that_denies_the_name() {
+        let names = Names::default();
+        let (fails, denies) = ("Temporary failure in name resolution", "Name or service not known");
+        for (answer, expected) in [
+            (Err(fails), Err(fails)),
+            (Ok(1), Ok(1)),
+            (Err(fails), Ok(1)),
+            (Err(fails), Ok(1)),
+            (Ok(2), Ok(2)),
+            (Err(denies), Err(denies)),
+            (Err(fails), Err(fails)),
+        ] {
+            let found = names.look_up("db", move |_| answer.map(at).map_err(io::Error::other)).await;
+            assert_eq!(found.map_err(|error| error.to_string()), expected.map(at).map_err(str::to_owned));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_name_server_is_asked_once_and_its_late_answer_is_kept() {
+        let names = Names::default();
+        names.look_up("db", |_| Ok(at(1))).await.unwrap();
+        let (answer, awaited) = std::sync::mpsc::channel();
+        let mut slow = pin!(names.look_up("db", move |_| awaited.recv().map_err(io::Error::other)));
+        assert!(futures::poll!(&mut slow).is_pending());
+        tokio::time::advance(PATIENCE * 2).await;
+        assert_eq!(slow.await.unwrap(), at(1));
+        assert_eq!(names.look_up("db", |_| Ok(at(3))).await.unwrap(), at(1), "it has asked again");
+
+        let mut pending = names.begin("db", |_| Ok(at(3)));
+        answer.send(at(2)).unwrap();
+        pending.answer.changed().await.unwrap();
+        assert_eq!(names.last_known("db"), at(2));
+    }
+
+    #[tokio::test]
+    async fn an_address_is_read_in_each_form() {
+        for (text, expected) in [("10.0.0.1:7", "10.0.0.1:7"), ("[fd00::1]:7", "[fd00::1]:7"), ("::1:7", "[::1]:7")] {
+            assert_eq!(look_up(text).await.unwrap(), [expected.parse().unwrap()]);
+        }
+        assert!(look_up("localhost:7").await.unwrap().iter().all(|found| found.port() == 7));
+        assert!(!last_known("localhost:8").is_empty());
+    }
+}
