@@ -21,7 +21,7 @@ pub const MAX_EXTRA_BYTES: usize = 1024;
 pub const MAX_EXTRAS: usize = 16;
 
 const STORE: &str = "store";
-const GRPC: &str = "grpc";
+pub(super) const GRPC: &str = "grpc";
 const REGION: &str = "region";
 pub(super) const VERSION: &str = "version";
 const PROTOCOL_KEY: &str = "protocol";
@@ -35,6 +35,7 @@ pub(super) const OFFER: &str = "offer";
 /// Fingerprints of the settings by which a node admits clients.
 pub(super) const ADMISSION: &str = "admission";
 pub(super) const STORES: &str = "stores";
+/// A node withholds this key until it knows that it is no clone, and is in no view without it.
 pub(super) const LEFT: &str = "left";
 pub(super) const EXTRA_PREFIX: &str = "x.";
 

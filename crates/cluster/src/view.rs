@@ -54,8 +54,8 @@ pub struct View {
 /// Another process runs under this node's id, and the cluster prefers it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "another process at {gossip} runs under this node's id ({run}): give each node an id of its own, \
-     and let a node stop before it is started again"
+    "another process at {gossip} runs under this node's id ({run}): give each node an id of its own \
+     (RELAY_NODE_ID) and a data directory that is no copy, and let a node stop before it is started again"
 )]
 pub struct Superseded {
     /// The run of the other process.
@@ -68,7 +68,8 @@ impl View {
     /// Builds the view from the live members: one run for each node id, without nodes that have left. `mine` is always
     /// in the view.
     ///
-    /// Also returns a run that supersedes `mine`: a later one, or the same one at another address.
+    /// Also returns a run that supersedes `mine`: a later one, or the same one at another address. A clone is never
+    /// among the members, so that run has replaced this one while it was paused or cut off.
     #[must_use]
     pub fn assemble(mine: Member, live: impl IntoIterator<Item = Member>) -> (Self, Option<Superseded>) {
         let mut members = BTreeMap::<NodeId, Member>::new();

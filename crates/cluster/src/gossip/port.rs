@@ -1,5 +1,6 @@
 //! The UDP socket of gossip: seals what is sent, opens what arrives, and tells heartbeats from the library's messages.
 
+use std::collections::HashSet;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -38,6 +39,7 @@ pub(super) struct Sealed {
     socket: UdpSocket,
     sealer: Sealer,
     partition: Partition,
+    vacated: Mutex<HashSet<SocketAddr>>,
     metrics: Arc<Metrics>,
     warnings: Mutex<LogLimiter>,
 }
@@ -52,10 +54,16 @@ impl Port {
         metrics: Arc<Metrics>,
     ) -> (Self, Arc<Sealed>, mpsc::Receiver<Payload>) {
         let warnings = Mutex::new(LogLimiter::once_a_minute());
-        let sealed = Arc::new(Sealed { socket, sealer, partition, metrics, warnings });
+        let sealed = Arc::new(Sealed { socket, sealer, partition, vacated: Mutex::default(), metrics, warnings });
         let (library, messages) = mpsc::channel(MAX_WAITING_MESSAGES);
         let buffer = vec![0; MAX_DATAGRAM_BYTES + 1];
         (Self { sealed: sealed.clone(), reassembler: Reassembler::default(), library, buffer }, sealed, messages)
+    }
+
+    /// Sets the addresses that nodes have given up. The library would call them for an hour, as it calls dead nodes,
+    /// and alarm the node of another cluster that has got one of them.
+    pub fn set_vacated(&self, addresses: HashSet<SocketAddr>) {
+        *self.sealed.vacated.lock() = addresses;
     }
 
     /// Sends a heartbeat. One that cannot be sent is counted.
@@ -154,6 +162,11 @@ impl Sealed {
             }
         }
         Ok(sent)
+    }
+
+    /// See [`Port::set_vacated`].
+    pub fn is_vacated(&self, address: SocketAddr) -> bool {
+        self.vacated.lock().contains(&address)
     }
 
     /// Whether traffic with `address` is blocked. It is counted, but not logged, because it is blocked on purpose.

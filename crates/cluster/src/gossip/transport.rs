@@ -84,7 +84,9 @@ impl Socket for SealedSocket {
     async fn send(&mut self, to: SocketAddr, message: ChitchatEnvelope) -> anyhow::Result<SendOutcome> {
         let is_needed = !self.sealed.is_blocked(to)
             && match &message.message {
-                ChitchatMessage::Syn { .. } => self.recent_syns.admit(to, Instant::now()),
+                ChitchatMessage::Syn { .. } => {
+                    !self.sealed.is_vacated(to) && self.recent_syns.admit(to, Instant::now())
+                }
                 // Nobody waits for an ACK, and most have no changes.
                 ChitchatMessage::Ack { delta } => *delta != Default::default(),
                 ChitchatMessage::SynAck { .. } | ChitchatMessage::BadCluster => true,

@@ -22,20 +22,23 @@ const CONFIRMATION: Duration = Duration::from_secs(3);
 
 /// Publishes the address at which other nodes reach this machine whenever it changes, until membership ends.
 /// `listening` is this node's metadata with the address on which it listens; only an unspecified one depends on the
-/// machine.
-pub async fn publish_changes(shared: Arc<Shared>, listening: NodeInfo, resolver: Resolver) {
+/// machine. If the first address `is_guess`, the one that faces the seeds takes its place as soon as they have a route.
+pub async fn publish_changes(shared: Arc<Shared>, listening: NodeInfo, mut is_guess: bool, resolver: Resolver) {
     let reached_at = |ip| {
         let mut info = listening.clone();
         info.reached_at(ip);
         info.to_pairs()
     };
-    let first = shared.gossip.ip();
+    let mut first = shared.gossip.ip();
     let mut view = shared.view.clone();
     let mut published = first;
     if reached_at(published) == listening.to_pairs() {
         return;
     }
     loop {
+        if is_guess && let Some(ip) = facing_seeds(&shared, &resolver) {
+            (first, is_guess) = (ip, false);
+        }
         let mut found = new_address(first, published, &view.borrow_and_update(), &resolver);
         if found.is_some() && !published.is_loopback() {
             tokio::time::sleep(CONFIRMATION).await;
@@ -55,6 +58,13 @@ pub async fn publish_changes(shared: Arc<Shared>, listening: NodeInfo, resolver:
             return;
         }
     }
+}
+
+/// The address from which this machine reaches the seeds on other machines, preferably in the family of the guess.
+fn facing_seeds(shared: &Shared, resolver: &Resolver) -> Option<IpAddr> {
+    let seeds = shared.seeds.lock().clone();
+    let sources = seeds.into_iter().filter_map(|seed| resolver.source_towards(seed).ok());
+    sources.filter(|ip| !ip.is_loopback()).min_by_key(|ip| ip.is_ipv4() != shared.gossip.is_ipv4())
 }
 
 /// The address at which other nodes reach this machine, if `published` is of no use to them. The `first` one is best

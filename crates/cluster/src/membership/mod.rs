@@ -6,11 +6,13 @@
 //!
 //! A node is dead after two seconds of silence. One that was taken for dead, because it was paused or partitioned, is
 //! live again after its next two heartbeats, and keeps its run. A node that shuts down in order announces that it
-//! leaves, and is out of every view within a few gossip intervals.
+//! leaves, and is out of every view within a few gossip intervals. A clone of a live node gets into no view
+//! (`probation`).
 
 mod address;
 mod address_change;
 mod detector;
+mod probation;
 mod problems;
 mod resolver;
 mod roster;
@@ -85,6 +87,8 @@ pub struct Membership {
 struct Shared {
     me: NodeRun,
     gossip: SocketAddr,
+    /// Whether the search for that address has used up the time for joining.
+    is_late: bool,
     handle: ChitchatHandle,
     /// Is notified when the state of the gossip library may have changed.
     changed: Arc<Notify>,
@@ -136,6 +140,7 @@ impl Membership {
     /// # Errors
     /// If a node is too old. This one must not serve then, or a rolling upgrade would go on and split the cluster.
     pub async fn wait_for_nodes(&self, timeout: Duration) -> Result<(), OutdatedNode> {
+        let timeout = if self.shared.is_late { timeout.min(ALONE_TIME) } else { timeout };
         let (mut view, mut outdated) = (self.watch(), self.shared.outdated.subscribe());
         let met = async {
             view.wait_for(|view| view.others().next().is_some()).await?;

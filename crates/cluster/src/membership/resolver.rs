@@ -29,7 +29,7 @@ pub struct Resolver {
 
 impl Default for Resolver {
     fn default() -> Self {
-        let lookup = |name: String| async move { Ok(tokio::net::lookup_host(name).await?.collect()) }.boxed();
+        let lookup = |name: String| async move { waystation_outbound::look_up(&name).await }.boxed();
         Self { lookup: Arc::new(lookup), source: Arc::new(system_source) }
     }
 }
@@ -72,16 +72,20 @@ impl Resolver {
     /// The addresses of `host:port` that a socket bound to `bound` can reach, each once.
     ///
     /// # Errors
-    /// The resolver's error; `TimedOut` after five seconds; `NotFound` if the name has no such address.
+    /// The resolver's error; `TimedOut` after five seconds; `NotFound` if the name has no address;
+    /// `AddrNotAvailable` if it has only addresses of the other family.
     pub async fn lookup(&self, name: &str, bound: SocketAddr) -> io::Result<Vec<SocketAddr>> {
         let silent = || io::Error::new(io::ErrorKind::TimedOut, "the name server does not answer");
         let found =
             tokio::time::timeout(LOOKUP_TIMEOUT, (self.lookup)(name.to_owned())).await.map_err(|_| silent())??;
+        if found.is_empty() {
+            return Err(io::Error::new(io::ErrorKind::NotFound, "the name has no address"));
+        }
         let mut reachable: Vec<_> = found.into_iter().filter(|address| reaches(bound, *address)).collect();
         reachable.sort_unstable();
         reachable.dedup();
         reachable.truncate(MAX_ADDRESSES);
-        let none = || io::Error::new(io::ErrorKind::NotFound, "the name has no address of the right family");
+        let none = || io::Error::new(io::ErrorKind::AddrNotAvailable, "the name has no address of the right family");
         if reachable.is_empty() { Err(none()) } else { Ok(reachable) }
     }
 }
@@ -121,7 +125,7 @@ mod tests {
         }
         let other = Resolver::by(|_| Ok(vec!["[fd00::1]:7".parse().unwrap()]));
         let none = other.lookup("relay:7", "0.0.0.0:1".parse().unwrap()).await.unwrap_err();
-        assert_eq!(none.kind(), io::ErrorKind::NotFound);
+        assert_eq!(none.kind(), io::ErrorKind::AddrNotAvailable);
     }
 
     #[test]

@@ -1,10 +1,12 @@
 //! Joins the metadata that the gossip library has with the verdicts of the failure detector.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
+use std::net::SocketAddr;
 
 use chitchat::{Chitchat, ChitchatId, NodeState, Serializable};
 
 use super::detector::{Detector, Verdict};
+use super::probation::{Probation, has_passed};
 use super::problems::had_blobs;
 use crate::node_info::{LEFT, LOAD, VERSION, flag};
 use waystation_domain::clock::Millis;
@@ -19,6 +21,7 @@ pub struct Roster {
     pub absent: BTreeMap<ChitchatId, Absence>,
     /// For absent nodes with a store of their own: whether it had blobs.
     pub had_blobs: BTreeMap<ChitchatId, bool>,
+    pub probation: Probation,
 }
 
 /// Why a node is not live.
@@ -98,6 +101,26 @@ impl Reader {
             change = Change::Members;
         }
         if detector.take_changed() { Change::Members } else { change }
+    }
+
+    /// After a reading, tells `detector` which runs have been replaced by a later run of their node. Returns the
+    /// addresses at which no node is expected, because their runs were replaced or have left.
+    pub fn vacate(&self, chitchat: &Chitchat, detector: &mut Detector) -> HashSet<SocketAddr> {
+        let (mut vacated, mut expected) = (HashSet::new(), detector.live_addresses().collect::<HashSet<_>>());
+        let mut member: Option<&ChitchatId> = None;
+        // The runs of a node are sorted by their generation.
+        for ((id, state), known) in chitchat.node_states().iter().zip(self.known.values()).rev() {
+            let is_replaced = member.is_some_and(|later| later.node_id == id.node_id);
+            if is_replaced {
+                detector.replace(known.key);
+            } else if has_passed(state) {
+                member = Some(id);
+            }
+            let is_over = is_replaced || detector.verdict(known.key).is_none();
+            let addresses = if is_over { &mut vacated } else { &mut expected };
+            addresses.insert(id.gossip_advertise_addr);
+        }
+        &vacated - &expected
     }
 
     /// The roster after a reading, and its summary. The load is no part of that, because it never settles.

@@ -13,6 +13,7 @@ use rand::seq::IteratorRandom;
 use tokio::sync::watch;
 
 use super::detector::{Action, Detector, HEARTBEAT_INTERVAL};
+use super::probation::Probation;
 use super::roster::{Change, Reader, Roster, key_of};
 use super::{INTERVAL, Shared};
 use crate::gossip::Port;
@@ -32,6 +33,9 @@ pub(super) struct Rounds {
     detector: Detector,
     reader: Reader,
     roster: watch::Sender<Roster>,
+    probation: Probation,
+    /// Whether the published address is one of this machine.
+    has_address: bool,
     /// Until when the last change is spread.
     spread_until: Millis,
     /// When seeds are contacted next, unless this node is alone.
@@ -39,10 +43,11 @@ pub(super) struct Rounds {
 }
 
 impl Rounds {
-    pub fn new(shared: Arc<Shared>, port: Port, roster: watch::Sender<Roster>) -> Self {
+    pub fn new(shared: Arc<Shared>, port: Port, roster: watch::Sender<Roster>, has_address: bool) -> Self {
         let now = time::monotonic();
         let detector = Detector::new(key_of(shared.handle.chitchat_id()), shared.gossip, now);
-        Self { shared, port, detector, reader: Reader::default(), roster, spread_until: now, next_contact: now }
+        let (reader, probation) = Default::default();
+        Self { shared, port, detector, reader, roster, probation, has_address, spread_until: now, next_contact: now }
     }
 
     /// Runs until the socket breaks.
@@ -65,8 +70,9 @@ impl Rounds {
                 () = &mut timer => self.tick()?,
             }
             self.act().await;
-            if self.detector.take_changed() {
-                self.read(true).await;
+            let has_new_verdict = self.detector.take_changed();
+            if has_new_verdict || self.probation == Probation::Probing {
+                self.read(has_new_verdict).await;
             }
         }
     }
@@ -103,10 +109,14 @@ impl Rounds {
     /// Reads the state of the gossip library, and publishes the roster if that or a verdict has changed.
     async fn read(&mut self, has_new_verdict: bool) {
         let chitchat = self.shared.handle.chitchat();
-        let chitchat = chitchat.lock().await;
+        let mut chitchat = chitchat.lock().await;
         let now = time::monotonic();
         let change = self.reader.read(&chitchat, &mut self.detector, now);
-        let change = if has_new_verdict { Change::Members } else { change };
+        let is_decided = self.probation.advance(&mut chitchat, &mut self.detector, self.has_address, now);
+        if is_decided {
+            self.reader.read(&chitchat, &mut self.detector, now);
+        }
+        let change = if has_new_verdict || is_decided { Change::Members } else { change };
         if change == Change::Nothing {
             return;
         }
@@ -115,7 +125,8 @@ impl Rounds {
         }
         let (roster, summary) = self.reader.roster(&chitchat, &self.detector);
         self.detector.set_summary(summary);
-        self.roster.send_replace(roster);
+        self.port.set_vacated(self.reader.vacate(&chitchat, &mut self.detector));
+        self.roster.send_replace(Roster { probation: self.probation.clone(), ..roster });
     }
 
     async fn act(&mut self) {

@@ -4,6 +4,7 @@
 //! resolved here, every second as long as this node knows no other, and [`super::rounds`] contacts the addresses.
 
 use std::collections::HashSet;
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,7 +15,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Shared;
-use super::resolver::Resolver;
+use super::address::wrong_family;
+use super::resolver::{Resolver, reaches};
 use waystation_observe::log_limiter::LogLimiter;
 
 /// Interval between look-ups while this node knows no other.
@@ -43,6 +45,9 @@ impl Seeds {
     /// Resolves names, for ever. `only_me` is set while all seeds resolve, and lead to this node alone.
     pub async fn run(self, shared: Arc<Shared>, only_me: watch::Sender<bool>) {
         let mut reports = LogLimiter::once_a_minute();
+        if let Some(seed) = self.addresses.iter().find(|seed| !reaches(self.bound, **seed)) {
+            tracing::warn!("{}", wrong_family(&format!("the seed {seed}"), self.bound));
+        }
         loop {
             let (mut found, unresolved) = self.look_up(&mut reports).await;
             found.extend(&self.addresses);
@@ -72,7 +77,11 @@ impl Seeds {
                 Ok(addresses) => found.extend(addresses),
                 Err(error) => {
                     unresolved += 1;
-                    if reports.pass("no address", Instant::now()).is_some() {
+                    if error.kind() == ErrorKind::AddrNotAvailable {
+                        if reports.pass("family", Instant::now()).is_some() {
+                            tracing::warn!("{}", wrong_family(&format!("the seed {name}"), self.bound));
+                        }
+                    } else if reports.pass("no address", Instant::now()).is_some() {
                         tracing::info!(seed = %name, %error, "cannot resolve a seed (RELAY_CLUSTER_SEEDS); retrying");
                     }
                 }

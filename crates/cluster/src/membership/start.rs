@@ -10,8 +10,10 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::address::Advertised;
 use super::problems::NO_PROBLEMS;
 use super::resolver::Resolver;
 use super::roster::Roster;
@@ -20,7 +22,7 @@ use super::seeds::Seeds;
 use super::view_updater::ViewUpdater;
 use super::{DEAD_MEMORY, Membership, Shared, address, address_change};
 use crate::gossip::SealedTransport;
-use crate::node_info::{NodeInfo, PROBLEMS, STORES, flag, with_port};
+use crate::node_info::{LEFT, NodeInfo, PROBLEMS, STORES, flag, with_port};
 use crate::partition::Partition;
 use crate::view::{Member, View};
 use waystation_config::ClusterConfig;
@@ -78,6 +80,16 @@ pub enum MembershipError {
         /// The problem with it.
         why: String,
     },
+    /// A port for other nodes listens on another address family than the one in which they are reached.
+    #[error("{what}, but this node listens on {listen} for other nodes: set {settings}")]
+    Family {
+        /// What shows the family of the nodes.
+        what: String,
+        /// The address of the port.
+        listen: SocketAddr,
+        /// The settings that help, with their values.
+        settings: String,
+    },
     /// The keys for gossip cannot be derived.
     #[error(transparent)]
     Secret(#[from] SecretError),
@@ -116,7 +128,12 @@ impl Membership {
             let bind = |source| MembershipError::Bind { address: listen, source };
             let socket = UdpSocket::bind(listen).await.map_err(bind)?;
             let bound = socket.local_addr().map_err(bind)?;
-            let gossip = address::advertised(bound, host, &cluster.seeds, &resolver).await?;
+            let deadline = Instant::now() + cluster.join_timeout;
+            let Advertised { address: gossip, is_guess } =
+                address::advertised(bound, host, &cluster.seeds, &resolver, deadline).await?;
+            if !cluster.seeds.is_empty() && bound.is_ipv6() {
+                address::check_links(grpc, gossip, host)?;
+            }
             let grpc = host.map_or_else(|| grpc.to_string(), |host| with_port(host, grpc.port()));
             let listening = NodeInfo { shared_store, ..NodeInfo::new(grpc, cluster.region.clone()) };
             let mut info = listening.clone();
@@ -130,7 +147,8 @@ impl Membership {
             // Gossip sends keys in order, so these have arrived by the time that the node is in a view.
             let first =
                 GOSSIP_FLAGS.map(|key| (key, flag(true))).into_iter().chain([(PROBLEMS, NO_PROBLEMS), (STORES, "")]);
-            let pairs = first.map(|(key, value)| (key.into(), value.into())).chain(info.to_pairs()).collect();
+            let on_probation = info.to_pairs().into_iter().filter(|(key, _)| key != LEFT);
+            let pairs = first.map(|(key, value)| (key.into(), value.into())).chain(on_probation).collect();
             let handle = chitchat::spawn_chitchat(chitchat_config(id, &me, bound, gossip), pairs, &transport)
                 .await
                 .map_err(|error| MembershipError::Start(format!("{error:#}")))?;
@@ -145,6 +163,7 @@ impl Membership {
             let shared = Arc::new(Shared {
                 me,
                 gossip,
+                is_late: is_guess && Instant::now() >= deadline,
                 handle,
                 changed: transport.processed(),
                 follows_load: AtomicBool::new(false),
@@ -160,7 +179,7 @@ impl Membership {
                 left,
             });
             let updater = ViewUpdater::new(shared.clone(), mine, view_sender, superseded_sender, metrics);
-            let rounds = Rounds::new(shared.clone(), port, roster_sender);
+            let rounds = Rounds::new(shared.clone(), port, roster_sender, resolver.is_local(gossip.ip()));
             supervisor.spawn("membership", async move {
                 tokio::select! {
                     result = updater.run() => result,
@@ -171,7 +190,7 @@ impl Membership {
                 let shared = shared.clone();
                 async move {
                     let leave = shared.leave.clone();
-                    let address = address_change::publish_changes(shared.clone(), listening, resolver);
+                    let address = address_change::publish_changes(shared.clone(), listening, is_guess, resolver);
                     leave.run_until_cancelled(futures::future::join(seeds.run(shared, only_me_sender), address)).await;
                     Ok::<(), std::convert::Infallible>(())
                 }

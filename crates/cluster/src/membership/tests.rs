@@ -377,13 +377,92 @@ async fn a_restarted_node_replaces_its_earlier_run() {
 }
 
 #[tokio::test]
-async fn an_earlier_run_learns_that_it_is_superseded() {
+async fn a_clone_gives_way_and_leaves_no_trace() {
+    let a = start(plan("a", &[])).await;
+    let original = start(Plan { generation: 5, ..plan("b", &[&a]) }).await;
+    a.sees_just(&["a", "b"]).await;
+    let mut view = a.membership.watch();
+    view.mark_unchanged();
+    // The clock of a clone may be behind, too.
+    for generation in [9, 5, 1] {
+        let clone = start(Plan { generation, ..plan("b", &[&a]) }).await;
+        let found = tokio::time::timeout(TIMEOUT, clone.membership.superseded()).await.unwrap();
+        assert_eq!((&found.run, found.gossip), (original.membership.me(), original.membership.gossip_address()));
+        assert!(clone.membership.shared.is_alone());
+        clone.membership.shutdown().await;
+    }
+    assert!(!view.has_changed().unwrap());
+    assert_eq!(a.membership.absent_runs(), []);
+    assert_eq!(*original.membership.shared.superseded.borrow(), None);
+}
+
+#[tokio::test]
+async fn a_clone_of_a_node_that_is_alone_gives_way_too() {
+    let original = start(plan("a", &[])).await;
+    let clone = start(Plan { generation: 2, ..plan("a", &[&original]) }).await;
+    tokio::time::timeout(TIMEOUT, clone.membership.superseded()).await.unwrap();
+    assert_eq!(*original.membership.shared.superseded.borrow(), None);
+}
+
+#[tokio::test]
+async fn a_run_that_was_replaced_while_it_was_cut_off_gives_way() {
     let a = start(plan("a", &[])).await;
     let first = start(plan("b", &[&a])).await;
+    first.sees_just(&["a", "b"]).await;
+    a.sees_just(&["a", "b"]).await;
+    first.partition.block(a.membership.gossip_address());
+    a.sees_just(&["a"]).await;
     let second = start(Plan { generation: 2, ..plan("b", &[&a]) }).await;
+    first.partition.block(second.membership.gossip_address());
+    a.sees("the later run", |view| view.is_live(second.membership.me())).await;
+    [&a, &second].iter().for_each(|node| first.partition.unblock(node.membership.gossip_address()));
     let found = tokio::time::timeout(TIMEOUT, first.membership.superseded()).await.unwrap();
     assert_eq!((&found.run, found.gossip), (second.membership.me(), second.membership.gossip_address()));
-    assert!(found.to_string().contains("an id of its own"));
+    assert_eq!(*second.membership.shared.superseded.borrow(), None);
+}
+
+#[tokio::test]
+async fn the_address_of_a_node_that_has_left_gets_no_gossip() {
+    let a = start(plan("a", &[])).await;
+    let b = start(plan("b", &[&a])).await;
+    a.sees_just(&["a", "b"]).await;
+    b.sees_just(&["a", "b"]).await;
+    b.membership.shutdown().await;
+    a.sees_just(&["a"]).await;
+    let (vacated, other) = (b.membership.gossip_address(), UdpSocket::bind("127.0.0.1:0").await.unwrap());
+    drop(b);
+    let rebound = async {
+        loop {
+            match UdpSocket::bind(vacated).await {
+                Ok(socket) => break socket.into_std().unwrap(),
+                Err(_) => tokio::task::yield_now().await,
+            }
+        }
+    };
+    let successor = tokio::time::timeout(TIMEOUT, rebound).await.unwrap();
+    // The library sends in order, and loopback delivers at once.
+    a.membership.shared.gossip_with(vacated);
+    a.membership.shared.gossip_with(other.local_addr().unwrap());
+    other.recv(&mut [0; 2048]).await.unwrap();
+    assert!(successor.recv(&mut [0; 2048]).is_err());
+}
+
+#[tokio::test]
+async fn a_node_that_has_guessed_its_address_corrects_it_once_the_seeds_resolve() {
+    let a = start(plan("a", &[])).await;
+    let known: Arc<parking_lot::Mutex<Vec<SocketAddr>>> = Arc::default();
+    let records = known.clone();
+    // The machine has 10.0.0.1 in the network of the nodes, and no default route.
+    let resolver = Resolver::by(move |_| Ok(records.lock().clone())).with_sources(|to| {
+        let own = IpAddr::from([10, 0, 0, 1]);
+        (to.ip().is_loopback() || to.ip() == own).then_some(own).ok_or(std::io::ErrorKind::NetworkUnreachable.into())
+    });
+    let mut config = config(Plan { seeds: vec!["relay:7401".to_owned()], resolver, ..plan("b", &[]) });
+    (config.cluster.gossip, config.grpc) = (([0, 0, 0, 0], 0).into(), ([0, 0, 0, 0], 7443).into());
+    config.cluster.join_timeout = Duration::ZERO;
+    let _b = start_with(config, SECRET).await;
+    known.lock().push(a.membership.gossip_address());
+    a.sees("the right address", |view| view.members.get("b").is_some_and(|b| b.info.grpc == "10.0.0.1:7443")).await;
 }
 
 #[tokio::test]

@@ -9,11 +9,13 @@ use chitchat::{ChitchatId, NodeState};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::probation::{self, Probation};
 use super::roster::{Absence, Roster};
 use super::{GOSSIP_DELAY, MembershipError, OutdatedNode, Shared};
 use crate::convert;
 use crate::node_info::{LEFT, NodeInfo, NodeInfoError, flag};
 use crate::view::{Member, Superseded, View};
+use waystation_domain::ids::{Generation, NodeRun};
 use waystation_observe::metrics::{MemberState, Metrics, count};
 use waystation_observe::problems::Kind;
 
@@ -80,8 +82,10 @@ impl ViewUpdater {
         let mut incomplete = Incomplete::default();
         let now = Instant::now();
         for (id, state) in &roster.live {
-            match member(id, state) {
-                Ok(member) if self.is_this_process(&member) => self.mine = member,
+            let is_me = id == self.shared.handle.chitchat_id();
+            match member(id, state, is_me) {
+                Ok(member) if is_me => self.mine = member,
+                Ok(_) if roster.probation != Probation::Passed => {}
                 Ok(member) => members.push(member),
                 Err(NodeInfoError::Unknown) => {}
                 Err(NodeInfoError::Missing(_)) if incomplete.awaits(id, &self.incomplete, now) => {}
@@ -111,13 +115,16 @@ impl ViewUpdater {
             }
             changed
         });
+        let superseded = match &roster.probation {
+            Probation::Failed(rival) => {
+                let run = NodeRun { generation: Generation(rival.generation_id), ..self.mine.run.clone() };
+                Some(Superseded { run, gossip: rival.gossip_advertise_addr })
+            }
+            _ => superseded,
+        };
         if superseded.is_some() && self.superseded.borrow().is_none() {
             self.superseded.send_replace(superseded);
         }
-    }
-
-    fn is_this_process(&self, member: &Member) -> bool {
-        member.run == self.mine.run && member.gossip == self.mine.gossip
     }
 
     fn refuse(&self, id: &ChitchatId, error: &NodeInfoError) {
@@ -150,10 +157,13 @@ impl ViewUpdater {
     }
 
     async fn announce_leave(&self) {
-        if self.shared.is_alone() {
+        // On probation the view is empty, although other nodes may know this one.
+        let is_known = matches!(self.shared.roster.borrow().probation, Probation::Probing | Probation::Failed(_));
+        if self.shared.is_alone() && !is_known {
             return;
         }
-        self.shared.set(LEFT, flag(true)).await;
+        self.shared.handle.with_chitchat(|chitchat| probation::leave(chitchat.self_node_state())).await;
+        self.shared.changed.notify_one();
         tokio::time::sleep(GOSSIP_DELAY).await;
     }
 }
@@ -193,8 +203,10 @@ fn log_changes(old: &View, new: &View, roster: &Roster) {
     }
 }
 
-fn member(id: &ChitchatId, state: &NodeState) -> Result<Member, NodeInfoError> {
-    let info = NodeInfo::from_pairs(state.key_values())?;
+fn member(id: &ChitchatId, state: &NodeState, is_me: bool) -> Result<Member, NodeInfoError> {
+    // This node is in its own view during its probation too.
+    let withheld = (is_me && !state.contains_key(LEFT)).then_some((LEFT, flag(false)));
+    let info = NodeInfo::from_pairs(state.key_values().chain(withheld))?;
     let run = convert::node_run(&id.node_id, id.generation_id).ok_or(NodeInfoError::Bad("node id"))?;
     Ok(Member::new(run, id.gossip_advertise_addr, info))
 }

@@ -25,8 +25,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use self::local_health::LocalHealth;
-use self::record::Record;
 pub use self::record::Verdict;
+use self::record::{ABSENT_PROBING, Record};
 use crate::gossip::{Heartbeat, MAX_REPORTS, Report};
 use waystation_domain::clock::Millis;
 
@@ -129,6 +129,28 @@ impl Detector {
         self.others.remove(&key);
     }
 
+    /// Stops looking for a run whose node has a later one. If it has only been paused, it calls the others itself.
+    pub fn replace(&mut self, key: u64) {
+        if let Some(record) = self.others.get_mut(&key) {
+            record.is_replaced = true;
+        }
+    }
+
+    /// Whether a node runs at the same time as this one, or `None` while that is open. Unlike a verdict, this is never
+    /// true of a node that has died just before this one started, and of which the others still have news.
+    pub fn runs_too(&mut self, key: u64, now: Millis) -> Option<bool> {
+        let time = self.health.time(now);
+        let Some(record) = self.others.get(&key) else { return Some(false) };
+        if record.is_live() {
+            return (record.has_answered || record.heard > record.learned + TIMEOUT).then_some(true);
+        }
+        // A node with the same summary counts the same nodes as live, so it has declared this one dead.
+        let agrees = |other: &Record| other.is_live() && other.has_answered && !other.differs;
+        let is_known_dead = record.number == 0 && self.others.values().any(agrees);
+        let has_had_time = time >= record.learned.max(record.heard) + ABSENT_PROBING;
+        (is_known_dead || has_had_time).then_some(false)
+    }
+
     /// Sets the summary that heartbeats carry. Neighbours whose summaries differ exchange what they know.
     pub fn set_summary(&mut self, summary: u64) {
         self.summary = summary;
@@ -211,7 +233,7 @@ impl Detector {
         (sender.number, sender.address) = (heartbeat.number, address);
         sender.differs = heartbeat.summary != self.summary;
         if heartbeat.to == self.me {
-            sender.deaths_confirmed = heartbeat.deaths_seen;
+            (sender.has_answered, sender.deaths_confirmed) = (true, heartbeat.deaths_seen);
             if heartbeat.deaths > std::mem::replace(&mut sender.deaths_seen, heartbeat.deaths) {
                 self.has_changed |= sender.rejoin(time);
             }
@@ -324,9 +346,10 @@ impl Detector {
         }
     }
 
-    /// Whether a node is not live and may return: no live node has taken its address.
+    /// Whether a node is not live and may return: it has no later run, and no live node has taken its address.
     fn is_missing(&self, record: &Record) -> bool {
-        !record.is_live() && record.address != self.address && self.live_addresses().all(|live| live != record.address)
+        let is_taken = || record.address == self.address || self.live_addresses().any(|live| live == record.address);
+        !record.is_live() && !record.is_replaced && !is_taken()
     }
 
     /// The keys of the nodes in the ring, this one included, in order.

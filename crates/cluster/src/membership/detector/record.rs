@@ -11,7 +11,7 @@ use crate::gossip::Report;
 const CONFIRMATION: Duration = Duration::from_millis(50);
 
 /// How long a node that is not live is probed after it was learned of, or gave a sign of life.
-const ABSENT_PROBING: Duration = Duration::from_secs(1);
+pub const ABSENT_PROBING: Duration = Duration::from_secs(1);
 
 /// Whether a node is in the view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,6 +50,12 @@ pub struct Record {
     pub deaths_seen: u32,
     /// Whether its last heartbeat had another summary than this node.
     pub differs: bool,
+    /// When gossip has named it.
+    pub learned: Duration,
+    /// Whether it has sent a heartbeat to this very run, which no earlier recording can imitate.
+    pub has_answered: bool,
+    /// Whether its node has a later run, so that it is not expected back.
+    pub is_replaced: bool,
 }
 
 impl Record {
@@ -67,6 +73,9 @@ impl Record {
             deaths_confirmed: 0,
             deaths_seen: 0,
             differs: false,
+            learned: time,
+            has_answered: false,
+            is_replaced: false,
         }
     }
 

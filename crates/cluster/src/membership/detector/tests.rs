@@ -304,3 +304,65 @@ fn a_replayed_heartbeat_keeps_nobody_live() {
     }
     assert_eq!(cluster.changes, [(1, 0, Verdict::Dead)]);
 }
+
+impl Cluster {
+    /// Starts the last node anew. Returns whether it finds that node 0 runs too, and how long that takes.
+    fn ask_newcomer(&mut self) -> (bool, Duration) {
+        let (me, begun) = (self.nodes.len() - 1, self.now);
+        let node = &mut self.nodes[me];
+        node.detector = Detector::new(key(me), address(me), begun);
+        (0..me).for_each(|other| node.detector.learn(key(other), address(other), begun));
+        node.inbox.clear();
+        node.runs_from = begun;
+        loop {
+            self.run(STEP);
+            if let Some(runs) = self.nodes[me].detector.runs_too(key(0), self.now) {
+                return (runs, self.now.since(begun));
+            }
+        }
+    }
+
+    /// Three nodes at rest, and a fourth that has not started.
+    fn before_newcomer() -> Self {
+        let mut cluster = Self::starting(4);
+        cluster.kill(3);
+        cluster.run(3 * SECOND);
+        cluster
+    }
+}
+
+#[test]
+fn a_newcomer_finds_a_node_that_runs_although_it_stalls_or_only_others_reach_it() {
+    assert!(Cluster::before_newcomer().ask_newcomer().0);
+    let mut stalled = Cluster::before_newcomer();
+    stalled.pause(0, Duration::from_millis(800));
+    assert!(stalled.ask_newcomer().0);
+    let mut hidden = Cluster::before_newcomer();
+    hidden.cut(0..1, 3..4);
+    assert!(hidden.ask_newcomer().0);
+}
+
+#[test]
+fn a_newcomer_never_takes_a_dead_node_for_one_that_runs_and_waits_only_if_it_has_just_died() {
+    for dead_for in (0..30).map(|tenths| SECOND * tenths / 10) {
+        let mut cluster = Cluster::before_newcomer();
+        cluster.kill(0);
+        cluster.run(dead_for);
+        let (runs, took) = cluster.ask_newcomer();
+        let most = if dead_for > DETECTION { SECOND * 4 / 5 } else { SECOND + SECOND / 5 };
+        assert!(!runs && took <= most, "dead for {dead_for:?}: {runs} after {took:?}");
+    }
+}
+
+#[test]
+fn a_run_that_was_replaced_is_not_called_and_is_live_again_if_it_calls() {
+    let mut cluster = Cluster::at_rest(2);
+    cluster.pause(1, 10 * SECOND);
+    cluster.run(4 * SECOND);
+    cluster.nodes[0].detector.replace(key(1));
+    cluster.sent = 0;
+    cluster.run(4 * SECOND);
+    assert_eq!(cluster.sent, 0);
+    cluster.run(5 * SECOND);
+    assert!(cluster.is_complete());
+}
