@@ -43,3 +43,15 @@ fn the_examples_for_a_first_deployment_are_accepted() {
         assert!(setting.is_some_and(|setting| setting.kind.accepts(&value)), "{name}={value}");
     }
 }
+
+#[test]
+fn the_recipe_for_the_users_of_coturn_finds_each_spelling_and_no_other_option() {
+    let page = include_str!("../../docs/coturn.md");
+    let command = page.split('`').find(|text| text.starts_with("grep ") && text.contains("user")).unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    let options = "user=a:1\nuser = b:2\n \tuser\t=c:3\n#user=d:4\nuser-quota=5\nproc-user=e\nuserdb=/f:6\n";
+    std::fs::write(folder.path().join("turnserver.conf"), options).unwrap();
+    let mut shell = std::process::Command::new("/bin/sh");
+    let found = shell.args(["-c", &command.replace("/etc/", "")]).current_dir(&folder).output().unwrap().stdout;
+    assert_eq!(String::from_utf8(found).unwrap(), "user=a:1\nuser = b:2\n \tuser\t=c:3\n");
+}

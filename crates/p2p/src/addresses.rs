@@ -86,6 +86,22 @@ impl Addresses {
         self.own.read().iter().chain(&self.tls_port).cloned().collect()
     }
 
+    /// The addresses of this node that any peer may be told, wherever it is.
+    #[must_use]
+    pub fn for_everybody(&self) -> Vec<Multiaddr> {
+        self.for_the_public(self.own.read().clone()).into_iter().chain(self.tls_port.clone()).collect()
+    }
+
+    /// Leaves out the private addresses of a node that has a public one. In a distant peer's own network they lead to
+    /// other machines: every host of Docker has 172.17.0.1. An operator who lists addresses means all of them.
+    fn for_the_public(&self, mut addresses: Vec<Multiaddr>) -> Vec<Multiaddr> {
+        let is_public = |address: &Multiaddr| scope(address) == Scope::Global;
+        if self.configured.is_empty() && addresses.iter().any(is_public) {
+            addresses.retain(is_public);
+        }
+        addresses
+    }
+
     /// The addresses in the form in which they are published to the cluster.
     #[must_use]
     pub fn to_node_info(&self) -> String {
@@ -150,14 +166,29 @@ impl Addresses {
     /// not draining. An address that nodes share is listed once.
     #[must_use]
     pub fn of_cluster(&self) -> Vec<Multiaddr> {
-        let mut all = self.own();
+        self.with_other_nodes(self.own(), false)
+    }
+
+    /// Those of [`Addresses::of_cluster`] that are of use to a peer at `remote`. One in a private network keeps the
+    /// short way.
+    #[must_use]
+    pub fn of_cluster_for(&self, remote: &Multiaddr) -> Vec<Multiaddr> {
+        if scope(remote) != Scope::Global {
+            return self.of_cluster();
+        }
+        self.for_the_public(self.with_other_nodes(self.own(), true))
+    }
+
+    fn with_other_nodes(&self, mut all: Vec<Multiaddr>, is_for_public: bool) -> Vec<Multiaddr> {
         let view = self.view.borrow().clone();
         let serving = view.others().filter(|member| !member.info.draining);
         let published = serving
             .filter_map(|member| member.info.extras.get(NODE_INFO_KEY))
             .filter(|published| !published.is_empty());
         for published in published.take(MAX_OTHER_NODES) {
-            let (addresses, useful) = most_useful_first(parse(published).collect());
+            let addresses = parse(published).collect();
+            let addresses = if is_for_public { self.for_the_public(addresses) } else { addresses };
+            let (addresses, useful) = most_useful_first(addresses);
             for address in addresses.into_iter().take(useful) {
                 if !all.contains(&address) {
                     all.push(address);
@@ -292,6 +323,25 @@ pub(super) mod tests {
             (1..=20).map(|host| format!("/ip4/10.0.0.{host}/tcp/1").parse().unwrap()).chain(all).collect();
         addresses.update(&many, []);
         assert_eq!(bare(&addresses.own())[0], "/ip4/8.8.4.4/tcp/1", "not cut off by others");
+    }
+
+    #[test]
+    fn private_addresses_reach_a_public_peer_only_if_there_are_no_others() {
+        let at = |ip: &str| format!("/ip4/{ip}/tcp/1");
+        let listening = |ips: &[&str], others| {
+            let addresses = addresses(&[], others);
+            addresses.update(&ips.iter().map(|ip| at(ip).parse().unwrap()).collect::<Vec<Multiaddr>>(), []);
+            addresses
+        };
+        let told = |addresses: &Addresses, peer| bare(&addresses.of_cluster_for(&at(peer).parse().unwrap()));
+        let other = member("b", &listening(&["172.17.0.1", "8.8.4.5"], Vec::new()).to_node_info());
+        let host = listening(&["172.17.0.1", "8.8.4.4"], vec![other]);
+        assert_eq!(told(&host, "9.9.9.9"), ["8.8.4.4", "8.8.4.5"].map(at));
+        assert_eq!(told(&host, "172.17.0.2"), ["8.8.4.4", "172.17.0.1", "8.8.4.5", "172.17.0.1"].map(at));
+        assert_eq!(bare(&host.for_everybody()), [at("8.8.4.4")]);
+        assert_eq!(told(&listening(&["10.0.0.1"], Vec::new()), "9.9.9.9"), [at("10.0.0.1")]);
+        let listed = ["8.8.4.4", "10.0.0.1"].map(at);
+        assert_eq!(told(&addresses(&[&listed[0], &listed[1]], Vec::new()), "9.9.9.9"), listed);
     }
 
     #[test]

@@ -140,7 +140,8 @@ impl SwarmTask {
     /// nodes.
     pub async fn update_addresses(&mut self) {
         self.addresses.update(&self.listening, self.observed.confirmed());
-        let own = self.addresses.own();
+        // Identify tells all peers the same.
+        let own = self.addresses.for_everybody();
         let known: Vec<_> = self.swarm.external_addresses().cloned().collect();
         known.iter().filter(|address| !own.contains(address)).for_each(|gone| self.swarm.remove_external_address(gone));
         for address in own.into_iter().filter(|address| !known.contains(address)) {

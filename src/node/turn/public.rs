@@ -174,7 +174,7 @@ impl PublicAddresses {
         let ips = found.iter().map(|address| address.ip().to_canonical());
         let usable: Vec<_> = ips.filter(|ip| !ip.is_unspecified() && self.listen[Family::of(*ip)].is_some()).collect();
         if usable.is_empty() {
-            Err(io::Error::other("it has no address of a family at which TURN listens"))
+            Err(io::Error::other("it has no address of a family at which TURN listens (RELAY_TURN_LISTEN_IPS)"))
         } else {
             Ok(usable)
         }

@@ -37,7 +37,8 @@ impl Circuits {
         if !is_due && address.is_some_and(|address| inner.requests.check(address).is_err()) {
             return Err(ReservationRefusal::AddressRate);
         }
-        let addresses: Vec<_> = inner.addresses.of_cluster().iter().map(Multiaddr::to_vec).collect();
+        let addresses: Vec<_> =
+            inner.addresses.of_cluster_for(&connection.remote).iter().map(Multiaddr::to_vec).collect();
         if addresses.is_empty() {
             return Err(ReservationRefusal::NoAddress);
         }
