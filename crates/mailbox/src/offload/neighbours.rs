@@ -1,7 +1,7 @@
 //! Moves the oldest blobs to *neighbours*, the other stores of this cluster, to rebalance or to evacuate this store.
 //!
-//! The blobs of a mailbox go to one store for as long as [the rule](super::place::choose) allows, so that its reader has
-//! few holders to ask.
+//! The blobs of a mailbox go to one store for as long as [the rule](super::place::choose) allows, so that its reader
+//! has few holders to ask.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::Duration;

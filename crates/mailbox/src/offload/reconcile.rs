@@ -83,6 +83,8 @@ impl Offload {
         };
         let ask = |cluster: ClusterName| async move {
             let asked = self.end_acknowledged(&cluster).await;
+            // The entries are counted again, also because another node of this store may have ended some.
+            self.store.moves.set_changed();
             self.has_worked(FOLLOW_UP, &asked) && asked == Ok(true)
         };
         tokio::join!(resync.run((interval, interval), ask), request);
@@ -122,7 +124,6 @@ impl Offload {
             let done: Vec<_> = done.map(|(message, _)| message).collect();
             if !done.is_empty() {
                 self.acks.end_forwarding(done).await?;
-                self.store.moves.set_changed();
             }
         }
     }

@@ -192,7 +192,7 @@ impl Offload {
     async fn add_purges(&self, transfer: Transfer<'_>, moving: &mut [MailMoving]) -> Result<(), StoreError> {
         let client = |blob: &TransferBlob| transfer.devices.get(&blob.mailbox).map(|(client, _)| client.as_str());
         let subject = |blob: &TransferBlob| client(blob).map_or(Subject::Mailbox(blob.mailbox), Subject::Devices);
-        // Only this store can tell exactly which of its blobs a purge covers, so it first gets those that it has missed.
+        // Only this store can tell exactly which of its blobs a purge covers, so it first gets any that it has missed.
         self.purges.learn(&transfer.blobs.iter().map(subject).collect::<Vec<_>>()).await;
         let added = transfer.blobs.iter().zip(moving).map(async |(blob, moving)| {
             let purges = self.purges.all_of(&blob.mailbox, client(blob)).await?;

@@ -1,8 +1,8 @@
 //! The ledger as text, in gossip and on disk: a heading, and a line for each entry.
 //!
 //! In gossip, the heading is the node's statement in JSON. The line of an entry has these words: node, topic,
-//! generation or time, store, state, the time of that state, and the last arrival if there was one. Readers skip unknown
-//! lines and extra words, so later releases may add both.
+//! generation or time, store, state, the time of that state, and the last arrival if there was one. Readers skip
+//! unknown lines and extra words, so later releases may add both.
 
 use super::{Entry, Key, Ledger, Live, State, Statement, StoreReport, Topic, has_expired, is_live};
 use waystation_domain::clock::Millis;
