@@ -167,7 +167,9 @@ fn a_broken_file_does_not_keep_a_health_check_from_the_node() {
 #[test]
 fn the_file_is_named_by_its_flag_or_else_by_the_environment() {
     let environment: BTreeMap<_, _> = [(FILE_VARIABLE.to_owned(), "/from/env".into())].into();
-    let file = |flag: Option<&str>| Sources::new(flag.map(std::path::PathBuf::from), environment.clone(), BTreeMap::new()).file;
+    let file = |flag: Option<&str>| {
+        Sources::new(flag.map(std::path::PathBuf::from), environment.clone(), BTreeMap::new()).file
+    };
     assert_eq!(file(None), Some("/from/env".into()));
     assert_eq!(file(Some("/from/flag")), Some("/from/flag".into()));
     for (value, expected) in [("\"/quoted\"", Some("/quoted".into())), ("''", None)] {

@@ -13,7 +13,8 @@ use crate::support::admin::{admin, channel, printed, run};
 use crate::support::release::CURRENT;
 use crate::support::small_disk::SmallDisk;
 use crate::support::{
-    LONG_TIMEOUT, Process, TestMailbox, TestNode, TestVault, VAULT, free_address, get, id, in_time, on_disk, within,
+    LONG_TIMEOUT, Process, TestMailbox, TestNode, TestVault, VAULT, free_address, get, http, id, in_time, on_disk,
+    within,
 };
 
 /// Makes a backup, and returns the last message about it.
@@ -232,11 +233,12 @@ async fn backups_beside_bursts_of_uploads_all_end() {
     ];
     let mut node = Process::start_binary(&binary, &[&on_disk(folder.path())[..], &more].concat()).await;
     let mut client = AdminClient::new(channel(address).await);
-    let mut sender = TestMailbox::plain(node.public, &id('a')).await;
     for round in 0..rounds {
         // The bursts end before, with and after the blob that fills a write buffer.
         for blob in 0..4 + round % 5 {
-            sender.store(&format!("{round}-{blob}"), &format!("{round:064x}"), &vec![7; 250_000]).await;
+            let post = http(node.public, "POST", &format!("/v1/mailboxes/{round:064x}"));
+            let reply = post.body(blob.to_string().repeat(250_000)).send().await;
+            assert!(reply.text.contains("Stored"), "{}", reply.text);
         }
         let request = BackupRequest { name: "night".to_owned() };
         let mut progress = client.backup(request).await.unwrap().into_inner();
@@ -244,7 +246,6 @@ async fn backups_beside_bursts_of_uploads_all_end() {
         within(LONG_TIMEOUT, &format!("backup {round} ends"), ended).await;
         std::fs::remove_dir_all(folder.path().join("backups/night")).unwrap();
     }
-    drop(sender);
     node.sigterm();
     assert!(node.ended().await.success());
 }
