@@ -72,7 +72,7 @@ mod turn;
 mod used_noise_keys;
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
@@ -80,18 +80,18 @@ use tokio_util::sync::CancellationToken;
 use self::live_settings::LiveSettings;
 use move_in::MoveIn;
 use start::Start;
-use waystation_admin::Settings;
+use waystation_admin::{Dismissals, Settings};
 use waystation_cluster::Cluster;
 use waystation_cluster::membership::Membership;
 use waystation_cluster::partition::Partition;
 use waystation_config::Config;
+use waystation_edge::Edge;
 use waystation_federation::Federation;
 use waystation_mailbox::MailboxService;
 use waystation_observe::metrics::Metrics;
 use waystation_p2p::Host;
 use waystation_runtime::drain_state::DrainState;
 use waystation_runtime::join_phase::JoinPhase;
-use waystation_runtime::level::Level;
 use waystation_runtime::readiness::Readiness;
 use waystation_runtime::supervisor::Supervisor;
 use waystation_turn::TurnServer;
@@ -100,6 +100,8 @@ use waystation_vault::VaultService;
 pub use error::StartError;
 pub(crate) use memory::runtime;
 pub use process::serve;
+#[doc(hidden)]
+pub use stores::SimulatedDisk;
 
 /// Time-out for the node's tasks to end after [`Node::stop`].
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -137,9 +139,12 @@ pub struct Node {
     pub federated: Option<SocketAddr>,
     /// Blocks traffic to chosen nodes, for tests and drills.
     pub cut: Partition,
-    drain: DrainState,
-    /// The number of open WebSockets.
-    websockets: Level,
+    #[doc(hidden)]
+    pub drain: DrainState,
+    #[doc(hidden)]
+    pub edge: Edge,
+    #[doc(hidden)]
+    pub dismissals: OnceLock<Arc<dyn Dismissals>>,
     settings: Arc<LiveSettings>,
     readiness: Readiness,
     supervisor: Supervisor,
@@ -169,9 +174,14 @@ impl Node {
     /// # Errors
     /// [`StartError`].
     pub async fn start(config: &Config) -> Result<Self, StartError> {
+        Self::start_on(config, None).await
+    }
+
+    #[doc(hidden)]
+    pub async fn start_on(config: &Config, disk: Option<SimulatedDisk>) -> Result<Self, StartError> {
         let mut config = config.clone();
         data_dir::open(&mut config);
-        let node = Self::open(&LiveSettings::new(&config)).await?;
+        let node = Self::open(&LiveSettings::new(&config), disk).await?;
         if let Err(error) = node.join().await {
             node.abort().await;
             return Err(error);
@@ -183,11 +193,11 @@ impl Node {
     ///
     /// # Errors
     /// [`StartError`]; everything that had been started is stopped then.
-    async fn open(settings: &Arc<LiveSettings>) -> Result<Self, StartError> {
+    async fn open(settings: &Arc<LiveSettings>, disk: Option<SimulatedDisk>) -> Result<Self, StartError> {
         let supervisor = Supervisor::new();
         let config = settings.current();
         let start = Start::new(&config, settings, supervisor.clone());
-        let opened = start.run().await;
+        let opened = start.run(disk).await;
         if opened.is_err() {
             supervisor.stop(ABORT_TIMEOUT).await;
             // Otherwise the services would keep the store open, and no other node of this process could use it.

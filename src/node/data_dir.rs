@@ -10,6 +10,7 @@ use waystation_config::{Config, StorageBackend};
 use waystation_domain::ids::NodeId;
 use waystation_platform::directory::Directory;
 use waystation_platform::{file, time};
+use waystation_runtime::simulator;
 use waystation_runtime::supervisor::Supervisor;
 use waystation_store::backup::{self, BackupError, FirstStart, REPLACED};
 use waystation_store::data_dir::{LAST_NODE_ID, NODE_ID, P2P_KEY, RELAY_ID, STORE};
@@ -76,7 +77,7 @@ pub async fn prepare(config: &Config, node: &NodeId) -> Result<FirstStart, Backu
     let data_dir = config.data_dir.clone();
     let backups = config.admin.backups.clone();
     let node = node.clone();
-    let preparing = tokio::task::spawn_blocking(move || {
+    let preparing = simulator::spawn_blocking(move || {
         private_files::restrict(&data_dir, &backups);
         let first_start = backup::accept_copy(data_dir.path()).map_err(|error| with_name(error, &data_dir))?;
         match first_start {

@@ -119,7 +119,7 @@ pub async fn serve(mut config: Config) -> anyhow::Result<()> {
 async fn run(config: &Config, signals: &mut Signals) -> anyhow::Result<()> {
     let settings = LiveSettings::new(config);
     let node = tokio::select! {
-        node = Node::open(&settings) => node.map_err(|error| explain(error, config))?,
+        node = Node::open(&settings, None) => node.map_err(|error| explain(error, config))?,
         () = signals.next(&settings) => {
             tracing::info!("received a signal to stop before the node had started");
             return Ok(());

@@ -92,8 +92,14 @@ mod tests {
     async fn no_record_is_deleted_before_the_clock_has_had_time_to_be_set() {
         let (records, mailboxes) = (Arc::new(MemoryRecords::new(1 << 20)), Arc::new(MemoryMailboxes::new()));
         records.put("key".into(), Record::until("x", Millis(1)), Millis(0)).await.unwrap();
-        let stores =
-            Stores { records: records.clone(), mailboxes, own_records: records.clone(), disk: None, database: None };
+        let stores = Stores {
+            records: records.clone(),
+            mailboxes,
+            own_records: records.clone(),
+            disk: None,
+            folder: None,
+            database: None,
+        };
         tokio::spawn(run(stores, Supervisor::new()));
         let moment = Duration::from_millis(1);
         for (time, left) in [(FIRST_SWEEP - moment, 1), (2 * moment, 0)] {

@@ -168,7 +168,7 @@ impl Start<'_> {
             certificates,
             federation: node.federation.clone(),
             drain: node.drain.clone(),
-            websockets: node.websockets.clone(),
+            websockets: node.edge.websockets().clone(),
             readiness: node.readiness.clone(),
             metrics: self.metrics.clone(),
             supervisor: self.supervisor.clone(),

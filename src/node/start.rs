@@ -22,7 +22,7 @@ use super::problems::stamp::{self, Stamped};
 use super::problems::stand_in::StandIn;
 use super::problems::store::StoreCheck;
 use super::required_tokens::RequiredTokens;
-use super::stores::Stores;
+use super::stores::{SimulatedDisk, Stores};
 use super::{
     Node, StartError, address_keys, backup_space, blocks, closed_ports, data_dir, database, database_watch, drain,
     federation, identity, noise_key, record_sweep, reload, replaced_relays, settings, tls, turn,
@@ -109,7 +109,7 @@ impl<'a> Start<'a> {
     }
 
     /// Runs all phases: ports, store, gossip and links, services, federation, reports, routes, and the admin port.
-    pub async fn run(&self) -> Result<Node, StartError> {
+    pub async fn run(&self, simulated: Option<SimulatedDisk>) -> Result<Node, StartError> {
         let Self { config, supervisor, metrics, .. } = self;
         data_dir::check(config)?;
         let me = NodeRun { node: identity::node_id(config)?, generation: identity::generation(config)? };
@@ -122,9 +122,12 @@ impl<'a> Start<'a> {
 
         let first_start = data_dir::prepare(config, &me.node).await?;
         replaced_relays::log_unread_files(config);
-        let stores = Stores::open(config, metrics, supervisor).await?;
+        let (first_start, stores) = match simulated {
+            Some(disk) => (disk.first_start, Stores::simulated(config, disk)),
+            None => (first_start, Stores::open(config, metrics, supervisor).await?),
+        };
         stores.disk.iter().for_each(|disk| data_dir::watch(config, disk.clone(), supervisor));
-        let stamped = stamp::renew(stores.disk.clone(), &me, first_start).await;
+        let stamped = stamp::renew(stores.folder.clone(), &me, first_start).await;
         let secret = settings::cluster_secret(config)?;
         let noise = noise_key::responder(config, &secret)?;
         let Gossiping { cluster, membership, cut, turn, turn_credentials } =
@@ -184,7 +187,8 @@ impl<'a> Start<'a> {
             cut,
             readiness: Readiness::new(self.joining.clone(), drain.clone()),
             drain,
-            websockets: http.edge.websockets().clone(),
+            edge: http.edge.clone(),
+            dismissals: OnceLock::new(),
             settings: self.settings.clone(),
             supervisor: supervisor.clone(),
             closing: self.closing.clone(),
@@ -202,6 +206,7 @@ impl<'a> Start<'a> {
         self.start_upkeep(&node, &stores, auth.clone());
         self.follow_settings(&node, &http.edge);
         let dismissals = LossReport::start(config, loss_parts(&node), &stores, stamped);
+        node.dismissals.get_or_init(|| dismissals.clone());
         self.set_routes(&node, &http, &noise, certificates.as_ref(), turn_credentials, auth);
         self.set_tls_services(&node, &http.tls, certificates.clone());
         self.await_drain(&node, http.edge, &stores);
@@ -371,7 +376,7 @@ impl<'a> Start<'a> {
     fn start_upkeep(&self, node: &Node, stores: &Stores, auth: Option<Arc<Auth>>) {
         let Self { config, supervisor, metrics, .. } = self;
         let load = LoadReport {
-            websockets: node.websockets.clone(),
+            websockets: node.edge.websockets().clone(),
             membership: node.membership.clone(),
             mailbox: node.mailbox.clone(),
             disk: stores.disk.clone(),

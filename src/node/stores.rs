@@ -6,10 +6,13 @@ use super::{StartError, last_database, open_files};
 use waystation_config::{Config, StorageBackend};
 use waystation_domain::ids::StoreId;
 use waystation_observe::metrics::{Metrics, StoreMetrics};
+use waystation_platform::directory::Directory;
 use waystation_runtime::supervisor::Supervisor;
+use waystation_store::backup::FirstStart;
 use waystation_store::data_dir::STORE;
 use waystation_store::{
-    Durability, Mailboxes, MemoryMailboxes, MemoryRecords, PostgresStore, Records, RocksOptions, RocksStore, StoreError,
+    Durability, Mailboxes, MemoryMailboxes, MemoryRecords, Opening, PostgresStore, Records, RocksOptions, RocksStore,
+    StoreError,
 };
 
 /// Memory for records when they are not kept on disk, in bytes.
@@ -24,11 +27,39 @@ pub struct Stores {
     pub own_records: Arc<dyn Records>,
     /// The store on disk, if there is one. Beside a database it has `own_records` only, and what has yet to move in.
     pub disk: Option<Arc<RocksStore>>,
+    /// Where the store on disk is, if there is one.
+    pub folder: Option<StoreFolder>,
     /// The database, if there is one.
     pub database: Option<Arc<PostgresStore>>,
 }
 
+/// The folder of a store that outlives the process.
+#[derive(Clone)]
+pub struct StoreFolder {
+    pub directory: Directory,
+    /// What the node has found there.
+    pub opening: Opening,
+}
+
+/// A store that a simulation gives a node in place of RocksDB.
+pub struct SimulatedDisk {
+    /// Its records.
+    pub records: Arc<dyn Records>,
+    /// Its blobs.
+    pub mailboxes: Arc<dyn Mailboxes>,
+    /// Whether the store is new.
+    pub opening: Opening,
+    /// Whether it is a backup.
+    pub first_start: FirstStart,
+}
+
 impl Stores {
+    pub fn simulated(config: &Config, SimulatedDisk { records, mailboxes, opening, .. }: SimulatedDisk) -> Self {
+        let folder = StoreFolder { directory: config.data_dir.clone(), opening };
+        let folder = (config.storage == StorageBackend::RocksDb).then_some(folder);
+        Self { own_records: records.clone(), records, mailboxes, disk: None, folder, database: None }
+    }
+
     /// Opens the node's own store on a blocking thread: an upgrade, or a long write-ahead log to replay, may take a
     /// while. Then connects to the database, if there is one.
     pub async fn open(config: &Config, metrics: &Metrics, supervisor: &Supervisor) -> Result<Self, StartError> {
@@ -57,7 +88,9 @@ impl Stores {
                 (store.clone(), store.clone(), Some(store))
             }
         };
-        Ok(Self { own_records: records.clone(), records, mailboxes, disk, database: None })
+        let folder = |disk: &RocksStore| StoreFolder { directory: disk.directory().clone(), opening: disk.opening() };
+        let folder = disk.as_deref().map(folder);
+        Ok(Self { own_records: records.clone(), records, mailboxes, disk, folder, database: None })
     }
 
     /// The id of the store, if nodes share it.

@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use foldhash::{HashMap, HashSet};
 use futures::{StreamExt, TryStreamExt, stream};
 use prost::Message;
 use siphasher::sip::SipHasher13;
@@ -27,6 +26,7 @@ use waystation_domain::ids::NodeRun;
 use waystation_domain::placement::KeyHash;
 use waystation_domain::previous_release::KNOWS_PURGES;
 use waystation_platform::time;
+use waystation_runtime::hash::{HashMap, HashSet};
 use waystation_runtime::slot::Slot;
 use waystation_store::{Record, Records, StoreError};
 

@@ -21,9 +21,8 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::OpCode;
 use tokio_util::either::Either;
 
 use super::frames::{SCRATCH, SCRATCH_BYTES};
-use waystation_p2p::mailbox::PeerStream;
 use waystation_runtime::budget::{Account, Acquire, Direction, Permit, SMALL_BYTES, Stall};
-use waystation_runtime::listener::Socket;
+use waystation_runtime::listener::{Io, Socket};
 
 /// Most bytes of control frames that wait for the socket. A frame has 127 at most. If a client keeps sending pings
 /// without reading the pongs, only its last pings are answered (RFC 6455, section 5.5.3).
@@ -38,10 +37,9 @@ pub(super) const LONG_READ_BYTES: usize = 64 << 10;
 const LONG_FRAME_BYTES: usize = 120 << 10;
 
 /// The socket of a WebSocket, or the stream of a libp2p peer.
-pub type Transport = Either<Socket, Box<PeerStream>>;
+pub type Transport = Either<Socket, Box<dyn Io>>;
 
 /// A socket, and control frames that wait to be written to it.
-#[derive(Debug)]
 pub(super) struct Wire<S = Transport> {
     pub(super) stream: S,
     waker: Waker,

@@ -19,6 +19,7 @@ use waystation_cluster::links::accept::TLS_TIMEOUT;
 use waystation_cluster::links::stream::Origin;
 use waystation_config::PeerUrl;
 use waystation_domain::causes::with_causes;
+use waystation_runtime::simulator::{self, Port};
 use waystation_security::federation_tls::{PresentedCertificates, handshake_error_label};
 
 /// Time-out for TCP connections. A host that is down does not answer them, and has to be called again when it is back.
@@ -106,6 +107,13 @@ pub fn for_one_call(channel: Channel) -> BoxService<http::Request<Body>, http::R
 }
 
 pub async fn connect(inner: &Inner, Address { url, route }: &Address) -> Result<Transport, ConnectError> {
+    if let Some(simulator) = simulator::installed() {
+        let connecting = time::timeout(TCP_TIMEOUT, simulator.connect(url.host(), Port::Regions));
+        let tcp = connecting.await.unwrap_or_else(|late| Err(late.into()));
+        let tcp = tcp.map_err(|error| ConnectError::Tcp(error.to_string()))?;
+        let origin = Origin { address: Some(tcp.peer()), ..Origin::default() };
+        return secure(inner, url, tcp, origin).await.map_err(ConnectError::Tls);
+    }
     let (uri, mut outbound, mut origin) = (uri_of(url), inner.settings.outbound.clone(), Origin::default());
     outbound.proxy.take_if(|_| !route.by_proxy);
     let mut prepare = |tcp: &TcpStream| {

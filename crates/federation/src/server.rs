@@ -10,9 +10,11 @@ use prost::Message;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::either::Either;
 use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status, Streaming};
 use tower::util::MapRequestLayer;
+use waystation_runtime::simulator::Port;
 
 use super::auth::Side;
 use super::callers::Call;
@@ -88,12 +90,14 @@ pub async fn serve(inner: Arc<Inner>, listener: TcpListener) -> Result<(), tonic
     let admit = {
         let inner = inner.clone();
         move |from, stream: NodeStream| {
-            inner.use_bbr(stream.tcp());
+            if let Either::Left(tcp) = stream.tcp() {
+                inner.use_bbr(tcp);
+            }
             let tenant = inner.settings.auth.tenant(Some(from), &stream.shown());
             Ok(stream.with_permit(inner.inbound.connections.take(&tenant, 1).ok_or_else(accept::quota_exceeded)?))
         }
     };
-    let accepted = accept::accepted("federation accept", listener, tls, admit, &inner.supervisor, refused);
+    let accepted = accept::accepted(Port::Regions, listener, tls, admit, &inner.supervisor, refused);
     let accepted = accepted.map_ok(|stream| {
         let origin = stream.connect_info();
         Transport::new(stream, origin, None)

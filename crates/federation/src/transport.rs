@@ -11,11 +11,7 @@ use tonic::transport::server::Connected;
 use super::progress::Progress;
 use waystation_cluster::links::stream::Origin;
 use waystation_cluster::quota::Permit;
-
-/// A stream of bytes in both directions.
-pub trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Io for T {}
+pub use waystation_runtime::listener::Io;
 
 /// A connection whose TLS and WebSocket handshakes, if any, are complete.
 pub struct Transport {

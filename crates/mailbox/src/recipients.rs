@@ -7,7 +7,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use foldhash::{HashMap, HashSet};
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared, ready};
 use hex::FromHex;
@@ -20,6 +19,7 @@ use super::refusal::BlobRefusal;
 use waystation_cluster::claims::{ClaimError, Proof};
 use waystation_domain::mailbox::MailboxKey;
 use waystation_domain::principal::{Kind, Principal};
+use waystation_runtime::hash::{HashMap, HashSet};
 use waystation_store::Records;
 
 /// The most mailboxes that are remembered as bound, which take about 4 MiB. A forgotten one costs a read of the store.

@@ -13,9 +13,19 @@ use waystation_domain::clock::Millis;
 /// What the monotonic clock reads when it is first used.
 const ORIGIN_AGE: Duration = Duration::from_secs(60);
 
+static SIMULATED: OnceLock<fn() -> Millis> = OnceLock::new();
+
+/// Replaces the wall clock of this process, so that each node of a simulation can have its own.
+pub fn simulate(clock: fn() -> Millis) {
+    SIMULATED.get_or_init(|| clock);
+}
+
 /// The wall clock, in milliseconds since 1970 (UTC).
 #[must_use]
 pub fn now() -> Millis {
+    if let Some(clock) = SIMULATED.get() {
+        return clock();
+    }
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     Millis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }

@@ -9,12 +9,15 @@
 //! | [`outbox`], [`ack_delay`], [`pace`] | the send queue of a connection, and the timeouts of transfers |
 //! | [`budget`], [`throttle`] | the memory for messages in transit, and the limit on new work |
 //! | [`level`] | an amount on which decisions depend, and which a gauge shows |
+//! | [`hash`] | quick hash maps |
+//! | [`simulator`] | what a simulation puts in place of the machine |
 
 pub mod ack_delay;
 pub mod alarm;
 pub mod bind_error;
 pub mod budget;
 pub mod drain_state;
+pub mod hash;
 pub mod join_phase;
 pub mod level;
 pub mod listener;
@@ -25,6 +28,7 @@ pub mod protocol;
 pub mod readiness;
 pub mod rounds;
 pub mod session_info;
+pub mod simulator;
 pub mod slot;
 pub mod supervisor;
 pub mod throttle;

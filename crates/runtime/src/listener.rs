@@ -24,6 +24,11 @@ pub const TLS_HANDSHAKE: u8 = 0x16;
 /// A connection without or with TLS. The box keeps plain connections small.
 pub type Socket<S = TcpStream> = Either<S, Box<TlsStream<S>>>;
 
+/// A stream of bytes in both directions.
+pub trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Io for T {}
+
 /// The TLS port for clients, as the services that share it need to know it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsPort {

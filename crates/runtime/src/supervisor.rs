@@ -18,6 +18,7 @@ use tokio::task::AbortHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::simulator;
 use waystation_domain::clock::Millis;
 use waystation_platform::time;
 
@@ -122,7 +123,10 @@ impl Supervisor {
 
     /// Starts such a task without the memory of a box, for tasks as numerous as WebSockets.
     pub fn spawn_unboxed(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.inner.tracker.spawn(task);
+        match simulator::installed() {
+            Some(simulator) => self.inner.tracker.spawn(simulator.pausable(task.boxed())),
+            None => self.inner.tracker.spawn(task),
+        };
     }
 
     /// Waits for this long. Returns false as soon as the tasks must stop.
@@ -138,7 +142,11 @@ impl Supervisor {
     /// Tasks are boxed, because Tokio's code for a task is compiled again for each type of future.
     fn spawn_boxed(&self, name: &'static str, task: BoxFuture<'static, Result<(), String>>) {
         let (id, guard) = self.register(name);
-        let handle = self.inner.tracker.spawn(guard.watch(task));
+        let mut task = guard.watch(task).boxed();
+        if let Some(simulator) = simulator::installed() {
+            task = simulator.pausable(task);
+        }
+        let handle = self.inner.tracker.spawn(task);
         self.set_abort_handle(id, handle.abort_handle());
     }
 

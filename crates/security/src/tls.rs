@@ -135,7 +135,7 @@ fn params(common_name: &str, alternative_names: Vec<String>) -> Result<Certifica
     let mut params = CertificateParams::new(alternative_names)?;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, common_name);
-    params.not_before = date_time_ymd(2000, 1, 1);
+    params.not_before = date_time_ymd(1970, 1, 1);
     params.not_after = date_time_ymd(2200, 1, 1);
     Ok(params)
 }

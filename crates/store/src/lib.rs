@@ -138,6 +138,8 @@ pub use mailboxes::{
     PageLimit, Put, SWEEP_STEP, SenderPage, SentPage, StoredBlob, Sweep, Tail, TombstonePage, TransferBlob,
     UsageCursor, UsagePage,
 };
+#[cfg(feature = "testing")]
+pub use memory::volume;
 pub use memory::{MemoryMailboxes, MemoryRecords};
 pub use postgres::{
     ConnectError, Connection, Connector, CopyInUse, Durability, LastUse, Neighbours, PostgresStatus, PostgresStore,

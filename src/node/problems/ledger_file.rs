@@ -7,6 +7,7 @@ use tokio::task::JoinHandle;
 
 use waystation_platform::directory::Directory;
 use waystation_platform::file;
+use waystation_runtime::simulator;
 use waystation_store::data_dir::KNOWN_STORES;
 
 /// Most bytes that are read: more than the largest ledger has.
@@ -42,7 +43,7 @@ impl LedgerFile {
         if let Some(data_dir) = self.data_dir.clone().filter(|_| text != self.saved) {
             let unfinished = format!(".{KNOWN_STORES}");
             let write = move || data_dir.write_private(KNOWN_STORES, &unfinished, text.as_bytes()).map(|()| text);
-            self.writing = Some(tokio::task::spawn_blocking(write));
+            self.writing = Some(simulator::spawn_blocking(write));
         }
         self.finish_write().await
     }

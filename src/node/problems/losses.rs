@@ -88,7 +88,7 @@ impl LossReport {
     /// Reads the ledger in the data directory, and starts the task.
     pub fn start(config: &Config, parts: LossParts, stores: &Stores, stamped: Option<Stamped>) -> Arc<dyn Dismissals> {
         let LossParts { membership, mailbox, drain, joining, metrics, supervisor } = parts;
-        let file = LedgerFile::open(stores.disk.as_ref().map(|_| config.data_dir.clone()));
+        let file = LedgerFile::open(stores.folder.as_ref().map(|_| config.data_dir.clone()));
         let cluster = format!("cluster {}", config.cluster.cluster_id);
         let mut ledger = Ledger::new(config.mailbox.ttl);
         if file.text().lines().next() == Some(&cluster) {

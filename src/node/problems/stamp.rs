@@ -5,16 +5,17 @@
 
 use std::fs;
 use std::io;
-use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use super::ledger::{Origin, Statement};
+use crate::node::stores::StoreFolder;
 use waystation_cluster::Cluster;
 use waystation_domain::digest;
 use waystation_domain::ids::{Generation, NodeId, NodeRun};
+use waystation_runtime::simulator;
+use waystation_store::Opening;
 use waystation_store::backup::FirstStart;
-use waystation_store::{Opening, RocksStore};
 
 const FILE: &str = "STAMP";
 
@@ -41,12 +42,12 @@ pub struct Stamped {
 }
 
 /// Stamps the store for this run. Returns `None` if that fails: the cluster then cannot tell which store the node has.
-pub async fn renew(disk: Option<Arc<RocksStore>>, me: &NodeRun, first_start: FirstStart) -> Option<Stamped> {
-    let Some(disk) = disk else {
+pub async fn renew(folder: Option<StoreFolder>, me: &NodeRun, first_start: FirstStart) -> Option<Stamped> {
+    let Some(folder) = folder else {
         return Some(Stamped { statement: Statement::IN_MEMORY, former_name: None, last_run: None });
     };
     let me = me.clone();
-    let renewed = tokio::task::spawn_blocking(move || renew_file(&disk, &me, first_start)).await.ok()?;
+    let renewed = simulator::spawn_blocking(move || renew_file(&folder, &me, first_start)).await.ok()?;
     renewed.inspect_err(|error| tracing::warn!(%error, "cannot write {FILE} in the store: check the disk")).ok()
 }
 
@@ -61,21 +62,22 @@ pub fn id_for_clients(cluster: &Cluster, stamped: Option<&Stamped>) -> String {
     hex::encode(&digest(&[cluster.store.as_str().as_bytes(), &since.to_be_bytes()])[..16])
 }
 
-fn renew_file(disk: &RocksStore, me: &NodeRun, first_start: FirstStart) -> io::Result<Stamped> {
-    let found = fs::read(disk.path().join(FILE)).ok().and_then(|bytes| serde_json::from_slice::<Stamp>(&bytes).ok());
+fn renew_file(folder: &StoreFolder, me: &NodeRun, first_start: FirstStart) -> io::Result<Stamped> {
+    let found =
+        fs::read(folder.directory.join(FILE)).ok().and_then(|bytes| serde_json::from_slice::<Stamp>(&bytes).ok());
     let run = me.generation.0;
     let (store, origin, previous_run) = match &found {
         _ if first_start == FirstStart::Whole => (run, Origin::Restored, 0),
-        _ if disk.opening() == Opening::Created => (run, Origin::Created, 0),
+        _ if folder.opening == Opening::Created => (run, Origin::Created, 0),
         Some(stamp) if stamp.node == me.node.as_str() => (stamp.store, stamp.origin, stamp.run),
         _ => (run, Origin::Found, 0),
     };
     let stamp = Stamp { store, origin, node: me.node.to_string(), run };
-    disk.directory().write_private(FILE, NEW_FILE, &serde_json::to_vec(&stamp)?)?;
+    folder.directory.write_private(FILE, NEW_FILE, &serde_json::to_vec(&stamp)?)?;
     let former = found.filter(|found| found.node != stamp.node);
     Ok(Stamped {
         statement: Statement::new(store, origin, previous_run),
         former_name: former.and_then(|former| Some((former.node.parse().ok()?, former.run))),
-        last_run: (previous_run > 0 && disk.opening() == Opening::Continued).then_some(Generation(previous_run)),
+        last_run: (previous_run > 0 && folder.opening == Opening::Continued).then_some(Generation(previous_run)),
     })
 }

@@ -6,7 +6,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tokio::net::UdpSocket;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -15,6 +14,7 @@ use crate::partition::Partition;
 use waystation_observe::log_limiter::LogLimiter;
 use waystation_observe::metrics::{Metrics, count};
 use waystation_observe::problems::Kind;
+use waystation_runtime::simulator::Datagrams;
 use waystation_wire::gossip::{MAX_DATAGRAM_BYTES, Reassembler, Rejected, SealError, Sealer};
 
 /// Most messages that wait for the library: those of about two seconds of quick gossip, and at most 8 MiB.
@@ -36,7 +36,7 @@ pub struct Port {
 
 /// The part of the socket that the library's transport shares.
 pub(super) struct Sealed {
-    socket: UdpSocket,
+    socket: Box<dyn Datagrams>,
     sealer: Sealer,
     partition: Partition,
     vacated: Mutex<HashSet<SocketAddr>>,
@@ -48,7 +48,7 @@ impl Port {
     /// Uses `socket` and the key of `sealer`. Traffic with nodes that are blocked in `partition` is dropped. Also
     /// returns the library's ends.
     pub(super) fn new(
-        socket: UdpSocket,
+        socket: Box<dyn Datagrams>,
         sealer: Sealer,
         partition: Partition,
         metrics: Arc<Metrics>,
@@ -215,7 +215,7 @@ mod tests {
     #[tokio::test]
     async fn a_long_message_is_sent_in_datagrams_that_need_no_fragments() {
         let sealer = || Sealer::new(&[1; 32], &"c".parse().unwrap()).unwrap();
-        let bind = async || UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let bind = async || waystation_runtime::simulator::bind_udp(([127, 0, 0, 1], 0).into()).await.unwrap();
         let (_port, sealed, _) = Port::new(bind().await, sealer(), Partition::default(), Metrics::new());
         let other = bind().await;
         let from = other.local_addr().unwrap();

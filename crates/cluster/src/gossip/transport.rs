@@ -10,7 +10,6 @@ use async_trait::async_trait;
 use chitchat::transport::{RecvOutcome, SendOutcome, Socket, Transport};
 use chitchat::{ChitchatEnvelope, ChitchatMessage};
 use parking_lot::Mutex;
-use tokio::net::UdpSocket;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
@@ -18,6 +17,7 @@ use super::exchange::{Exchange, Received};
 use super::port::{Payload, Port, Sealed};
 use crate::partition::Partition;
 use waystation_observe::metrics::Metrics;
+use waystation_runtime::simulator::Datagrams;
 use waystation_wire::gossip::Sealer;
 
 /// Shortest time between two SYNs to one address: half a gossip interval. A SYN asks for an exchange of gossip.
@@ -38,7 +38,12 @@ impl SealedTransport {
     /// Uses `socket` and the key of `sealer`. Traffic with nodes that are blocked in `partition` is dropped. The
     /// transport receives only while the port is read.
     #[must_use]
-    pub fn new(socket: UdpSocket, sealer: Sealer, partition: Partition, metrics: Arc<Metrics>) -> (Self, Port) {
+    pub fn new(
+        socket: Box<dyn Datagrams>,
+        sealer: Sealer,
+        partition: Partition,
+        metrics: Arc<Metrics>,
+    ) -> (Self, Port) {
         let (port, sealed, messages) = Port::new(socket, sealer, partition, metrics);
         (Self { sealed, messages: Mutex::new(Some(messages)), processed: Arc::default() }, port)
     }
@@ -161,7 +166,7 @@ mod tests {
     const MESSAGES: usize = 30;
 
     async fn open() -> Box<dyn Socket> {
-        let outer = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let outer = waystation_runtime::simulator::bind_udp(([127, 0, 0, 1], 0).into()).await.unwrap();
         let address = outer.local_addr().unwrap();
         let sealer = Sealer::new(&[1; 32], &"c".parse().unwrap()).unwrap();
         let (transport, mut port) = SealedTransport::new(outer, sealer, Partition::default(), Metrics::new());

@@ -1,8 +1,7 @@
 //! The entries under which this node is listed.
 
-use foldhash::HashMap;
-
 use super::topic::Entry;
+use waystation_runtime::hash::HashMap;
 
 /// Number of parts. One is read at a time, so that a million entries hold up nobody for long.
 pub const SHARDS: usize = 256;

@@ -1,11 +1,10 @@
 //! What other nodes have listed at this one, and for which topics they say that they are settled.
 
-use foldhash::{HashMap, HashSet};
-
 use super::topic::{Entry, Topics};
 use crate::proto::IndexUpdate;
 use waystation_domain::ids::NodeRun;
 use waystation_domain::placement::KeyHash;
+use waystation_runtime::hash::{HashMap, HashSet};
 
 /// Most entries of one node: 300 MB. A node with more is asked for every key that this one owns.
 pub const MAX_ENTRIES: usize = 1 << 24;

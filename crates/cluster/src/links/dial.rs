@@ -4,10 +4,12 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tokio::net::TcpStream;
 use tokio::time::timeout;
+use tokio_util::either::Either;
 
+use super::stream::AnyTcp;
 use waystation_outbound::{ATTEMPT_DELAY, Order, connect_any, last_known, look_up};
+use waystation_runtime::simulator::{self, Port};
 
 /// How long the name server is waited for. The look-up goes on, and a later attempt uses its answer.
 const NAME_TIMEOUT: Duration = Duration::from_millis(250);
@@ -17,7 +19,12 @@ const NAME_TIMEOUT: Duration = Duration::from_millis(250);
 const TCP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Connects to the node that has published `grpc`, which is `host:port`, and the address `gossip`.
-pub async fn connect(grpc: &str, gossip: SocketAddr) -> io::Result<TcpStream> {
+pub async fn connect(grpc: &str, gossip: SocketAddr) -> io::Result<AnyTcp> {
+    if let Some(simulator) = simulator::installed() {
+        return timeout(TCP_TIMEOUT, simulator.connect(&gossip.ip().to_string(), Port::Nodes))
+            .await?
+            .map(Either::Right);
+    }
     let addresses = match grpc.parse() {
         Ok(address) => vec![address],
         Err(_) => {
@@ -26,7 +33,7 @@ pub async fn connect(grpc: &str, gossip: SocketAddr) -> io::Result<TcpStream> {
         }
     };
     let head_starts = ATTEMPT_DELAY * addresses.len().saturating_sub(1) as u32;
-    timeout(TCP_TIMEOUT + head_starts, connect_any(&addresses)).await?
+    timeout(TCP_TIMEOUT + head_starts, connect_any(&addresses)).await?.map(Either::Left)
 }
 
 /// Adds the address that the node itself has found for its name, so that a link needs no name server. It comes last,

@@ -15,6 +15,7 @@ use crate::proto::{Hello, PROTOCOL};
 use waystation_domain::ids::{Generation, NodeRun};
 use waystation_observe::log_limiter::LogLimiter;
 use waystation_observe::metrics::count;
+use waystation_runtime::simulator::Port;
 
 use super::client::{CIRCUITS_WINDOW, HTTP2_FRAME_BYTES};
 use super::response_permit::WithPermits;
@@ -47,8 +48,7 @@ pub async fn serve(inner: Arc<Inner>, listener: TcpListener) -> Result<(), tonic
             reject(&inner, &warnings, reason, Some(from), &error.to_string());
         }
     };
-    let accepted =
-        accept::accepted("node-to-node accept", listener, tls, |_, stream| Ok(stream), &inner.supervisor, refused);
+    let accepted = accept::accepted(Port::Nodes, listener, tls, |_, stream| Ok(stream), &inner.supervisor, refused);
     let service = ClusterServer::new(Service { inner, warnings })
         .max_decoding_message_size(BATCH_LIMIT)
         .max_encoding_message_size(BATCH_LIMIT);

@@ -14,6 +14,7 @@ use tonic::transport::server::Connected;
 use super::client::HTTP2_FRAME_BYTES;
 use crate::quota::Permit;
 use waystation_runtime::listener::Socket;
+use waystation_runtime::simulator::Connection;
 use waystation_security::federation_tls::PresentedCertificates;
 
 /// Most bytes that are read from the socket at once.
@@ -23,11 +24,14 @@ const READ_BYTES: usize = 128 << 10;
 const WRITE_BYTES: usize = HTTP2_FRAME_BYTES as usize + 1024;
 
 /// A TCP connection with a read buffer. Without one, rustls makes at least one system call for each record of 16 KiB.
-pub type Tcp = BufReader<TcpStream>;
+pub type Tcp = BufReader<AnyTcp>;
+
+/// A TCP connection, real or simulated.
+pub type AnyTcp = Either<TcpStream, Box<dyn Connection>>;
 
 /// Gives a connection its read buffer.
 #[must_use]
-pub fn buffered(tcp: TcpStream) -> Tcp {
+pub fn buffered(tcp: AnyTcp) -> Tcp {
     BufReader::with_capacity(READ_BYTES, tcp)
 }
 
@@ -89,7 +93,7 @@ impl NodeStream {
 
     /// The socket of the connection.
     #[must_use]
-    pub fn tcp(&self) -> &TcpStream {
+    pub fn tcp(&self) -> &AnyTcp {
         match &self.bytes {
             Either::Left(tcp) => tcp.get_ref(),
             Either::Right(tls) => tls.get_ref().0.get_ref(),
@@ -129,6 +133,10 @@ impl Connected for NodeStream {
     type ConnectInfo = Origin;
 
     fn connect_info(&self) -> Origin {
-        Origin { shown: self.shown(), address: self.tcp().peer_addr().ok().map(|address| address.ip()) }
+        let address = match self.tcp() {
+            Either::Left(tcp) => tcp.peer_addr().ok().map(|address| address.ip()),
+            Either::Right(simulated) => Some(simulated.peer()),
+        };
+        Origin { shown: self.shown(), address }
     }
 }

@@ -8,7 +8,6 @@ use std::time::Duration;
 use chitchat::{ChitchatConfig, ChitchatId, FailureDetectorConfig, ProtocolVersion};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -29,8 +28,8 @@ use waystation_config::ClusterConfig;
 use waystation_domain::ids::{ClusterId, NodeRun, StoreId};
 use waystation_domain::previous_release::GOSSIP_FLAGS;
 use waystation_observe::metrics::Metrics;
-use waystation_runtime::bind_error;
 use waystation_runtime::supervisor::Supervisor;
+use waystation_runtime::{bind_error, simulator};
 use waystation_security::cluster_secret::{ClusterSecret, SecretError};
 use waystation_wire::gossip::{SealError, Sealer};
 
@@ -126,7 +125,7 @@ impl Membership {
                 return Err(MembershipError::Unprotected(listen));
             }
             let bind = |source| MembershipError::Bind { address: listen, source };
-            let socket = UdpSocket::bind(listen).await.map_err(bind)?;
+            let socket = simulator::bind_udp(listen).await.map_err(bind)?;
             let bound = socket.local_addr().map_err(bind)?;
             let deadline = Instant::now() + cluster.join_timeout;
             let Advertised { address: gossip, is_guess } =

@@ -40,7 +40,7 @@ impl Ticker {
             if now >= began + interval && alarm.as_mut().poll(context).is_pending() {
                 return Poll::Ready(Duration::ZERO);
             }
-            self.timer.as_mut().reset(now + remainder(deadline - now, interval));
+            self.timer.as_mut().reset(first_from(self.first, interval, now));
         }
         self.timer.as_mut().poll(context).map(|()| now.saturating_duration_since(self.timer.deadline()))
     }

@@ -10,13 +10,13 @@ use std::collections::HashMap;
 use std::mem;
 use std::time::Duration;
 
-use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use waystation_domain::address::AddressKey;
 use waystation_domain::mailbox::{MailboxKey, Quota, SenderKey, Usage};
+use waystation_runtime::hash::RandomState;
 
 /// Number of keys in one generation before it becomes the older one. Two full generations take at most 15 MB.
 const GENERATION_KEYS: usize = 56 << 10;

@@ -10,7 +10,6 @@ use std::task;
 use std::time::Duration;
 
 use bytes::Bytes;
-use foldhash::HashMap;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
@@ -23,6 +22,7 @@ use crate::context::Context;
 use crate::refusal::BlobRefusal;
 use crate::session::{Pipeline, Session};
 use waystation_domain::fair_share;
+use waystation_runtime::hash::HashMap;
 use waystation_runtime::protocol::Rest;
 use waystation_security::limiter::DigestKey;
 use waystation_security::quota::{Permit, Quota};

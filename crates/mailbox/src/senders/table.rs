@@ -7,13 +7,13 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use foldhash::fast::RandomState;
 use tokio::time::Instant;
 
 use crate::session::Origin;
 use waystation_domain::address::AddressKey;
 use waystation_domain::key_counts::KeyCounts;
 use waystation_domain::mailbox::{SenderKey, Usage};
+use waystation_runtime::hash::RandomState;
 use waystation_security::address_digests::{AddressDigests, Fingerprint};
 
 /// Maximum number of senders whose origin and traffic are tracked, which take about 3 MB. When the limit is reached,

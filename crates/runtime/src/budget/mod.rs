@@ -19,12 +19,12 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::hash::RandomState;
 use crate::level::Level;
 use ledger::{Ledger, Ticket, Transfer};
 use waystation_observe::metrics::{Metrics, TransitMetrics};

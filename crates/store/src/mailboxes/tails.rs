@@ -8,10 +8,10 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 
 use waystation_domain::mailbox::{MailboxKey, Stamp, Usage};
+use waystation_runtime::hash::RandomState;
 
 /// The number of mailboxes in one generation before it becomes the older one. Two full generations take 1.3 MB. Most
 /// mailboxes are soon empty again, and the tail of an empty mailbox is known without the cache.

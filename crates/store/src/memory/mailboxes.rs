@@ -28,6 +28,11 @@ impl MemoryMailboxes {
     pub fn new() -> Self {
         Self::default()
     }
+
+    #[cfg(feature = "testing")]
+    pub(super) fn copy(&self) -> Self {
+        Self { maps: Mutex::new(self.maps.lock().clone()), ..Self::default() }
+    }
 }
 
 impl Backend for MemoryMailboxes {
@@ -70,7 +75,7 @@ impl Backend for MemoryMailboxes {
 }
 
 /// One sorted map for each column family.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 struct Maps([BTreeMap<Bytes, Bytes>; Family::ALL.len()]);
 
 impl Maps {

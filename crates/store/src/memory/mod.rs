@@ -2,6 +2,8 @@
 
 mod mailboxes;
 mod records;
+#[cfg(feature = "testing")]
+pub mod volume;
 
 pub use mailboxes::MemoryMailboxes;
 pub use records::MemoryRecords;

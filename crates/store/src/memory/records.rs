@@ -27,6 +27,11 @@ impl MemoryRecords {
     pub fn new(max_bytes: usize) -> Self {
         Self { max_bytes, table: Mutex::default() }
     }
+
+    #[cfg(feature = "testing")]
+    pub(super) fn copy(&self) -> Self {
+        Self { max_bytes: self.max_bytes, table: Mutex::new(self.table.lock().clone()) }
+    }
 }
 
 #[async_trait]
@@ -73,7 +78,7 @@ impl Records for MemoryRecords {
 }
 
 /// The records, their expiry index, and the memory they take. All three change together, in [`Table::set`] only.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 struct Table {
     records: BTreeMap<Bytes, Record>,
     expiry: BTreeSet<(Millis, Bytes)>,

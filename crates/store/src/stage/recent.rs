@@ -7,11 +7,11 @@ use std::collections::HashMap;
 use std::mem;
 use std::time::Duration;
 
-use foldhash::fast::RandomState;
 use smallvec::SmallVec;
 
 use super::Family;
 use waystation_domain::clock::Millis;
+use waystation_runtime::hash::RandomState;
 
 /// Counts in one generation before it becomes the older one: some 6 MiB.
 const GENERATION_COUNTS: usize = 32 << 10;
