@@ -1,5 +1,5 @@
-//! Refuses a lock that is set but empty, as `RELAY_AUTH_SECRET=$JWT_SECRET` is if that variable is unset. Any other empty
-//! setting counts as unset. An unset lock admits everybody, and no client would complain about that.
+//! Refuses a lock that is set but empty, as `RELAY_AUTH_SECRET=$JWT_SECRET` is if that variable is unset. Any other
+//! empty setting counts as unset. An unset lock admits everybody, and no client would complain about that.
 
 use super::auth;
 use super::error::ConfigError;
