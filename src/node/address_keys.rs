@@ -52,8 +52,8 @@ fn lone_secret(config: &Config) -> Option<ClusterSecret> {
     let warn = |error: &std::io::Error| {
         tracing::warn!(
             %error,
-            "cannot use {ADDRESS_SECRET} in the data directory, so blocks and refusals that name the hash of an address \
-             last for one run only: check the disk, and delete the file if it is damaged"
+            "cannot use {ADDRESS_SECRET} in the data directory, so blocks and refusals that name the hash of an \
+             address last for one run only: check the disk, and delete the file if it is damaged"
         );
     };
     secret.inspect_err(warn).ok()

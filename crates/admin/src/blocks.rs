@@ -18,8 +18,8 @@ use waystation_security::blocklist::Target;
 /// Longest author, in bytes. With the longest name and reason, other regions still accept the record.
 const MAX_AUTHOR_BYTES: usize = 128;
 
-/// The kind of a block by a sender's hash. Only releases up to 0.5.0 have stored a name with it, and then the hash may be
-/// the plain one of an address.
+/// The kind of a block by a sender's hash. Only releases up to 0.5.0 have stored a name with it, and then the hash may
+/// be the plain one of an address.
 const SENDER: &str = "sender";
 
 impl Service {

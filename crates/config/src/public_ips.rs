@@ -67,7 +67,7 @@ mod tests {
     /// The host in credentials, then the outside and the inside addresses.
     fn read(public: &str, listen: &str) -> Option<String> {
         let pairs = [("RELAY_TURN_PUBLIC_IP", public), ("RELAY_TURN_LISTEN_IPS", listen)];
-        let turn = Config::from_pairs(pairs).ok()?.turn;
+        let turn = Config::from_pairs(pairs.into_iter().filter(|(_, value)| !value.is_empty())).ok()?.turn;
         let server = turn.server.unwrap();
         let [outside, inside] =
             [server.public.unwrap_or_default(), server.inside].map(|ips| Vec::from_iter(ips.into_iter().flatten()));

@@ -36,8 +36,8 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Connects to a node that is ready, usually in the user's own region, and proves the user's key. The handshake also
-    /// gets the fields of `more`.
+    /// Connects to a node that is ready, usually in the user's own region, and proves the user's key. The handshake
+    /// also gets the fields of `more`.
     pub async fn open(world: &World, user: usize, mut more: Value) -> Option<Self> {
         let opening = async {
             let (mut this, user) = (Self::dial(world, user).await?, &world.users[user]);

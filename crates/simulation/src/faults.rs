@@ -133,8 +133,8 @@ impl World {
         node.machine.state.lock().clock_ahead_ms = ahead;
     }
 
-    /// How far a clock can be set back. A node with a new disk waits for that long, because it has no record of its last
-    /// run, and the clock alone must show that the next one is later.
+    /// How far a clock can be set back. A node with a new disk waits for that long, because it has no record of its
+    /// last run, and the clock alone must show that the next one is later.
     fn clock_range(&self) -> Duration {
         Duration::from_millis(2 * self.plan.clock_error_ms.unsigned_abs())
     }

@@ -1,7 +1,7 @@
 //! What a seed chooses before the run begins.
 //!
-//! Each seed has only some kinds of faults and of requests. A fault excuses a lot, so a run with all of them would check
-//! little, and a rare pair of them would seldom meet.
+//! Each seed has only some kinds of faults and of requests. A fault excuses a lot, so a run with all of them would
+//! check little, and a rare pair of them would seldom meet.
 
 use std::fmt;
 

@@ -32,8 +32,8 @@ pub const P2P_KEY: &str = "p2p_keypair";
 /// A copy of the libp2p key that the operator has supplied through a setting.
 pub const GIVEN_P2P_KEY: &str = "given_p2p_keypair";
 
-/// What a node with neither seeds nor a cluster secret keys the digests of addresses with. Backups leave it out, or they
-/// would give those addresses away.
+/// What a node with neither seeds nor a cluster secret keys the digests of addresses with. Backups leave it out, or
+/// they would give those addresses away.
 pub const ADDRESS_SECRET: &str = "address_secret";
 
 /// The files beside the store that a backup has, and that a restore replaces.

@@ -1,7 +1,7 @@
 //! Notes in a store when blobs have last moved to it.
 //!
-//! The note is a record, so a backup has the note of its time, while the [ledgers](super::ledger) have the latest. After
-//! a restore, a difference between them shows that moved blobs are missing.
+//! The note is a record, so a backup has the note of its time, while the [ledgers](super::ledger) have the latest.
+//! After a restore, a difference between them shows that moved blobs are missing.
 
 use std::sync::Arc;
 

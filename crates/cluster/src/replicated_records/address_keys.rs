@@ -24,8 +24,8 @@ impl ReplicatedRecords {
         let _ = self.for_each_here(SharedKind::AddressKey, |record| self.note_address_key(&record)).await;
     }
 
-    /// Adds the keys of secrets that are about to go, and seals all saved keys with the present secret. Returns when the
-    /// store has taken them.
+    /// Adds the keys of secrets that are about to go, and seals all saved keys with the present secret. Returns when
+    /// the store has taken them.
     pub fn keep_address_keys(&self, former: &[[u8; 32]]) -> impl Future<Output = ()> + use<> {
         former.iter().for_each(|key| self.blocks.list.addresses.add_key(*key));
         let this = self.clone();

@@ -1,7 +1,8 @@
-//! Acknowledgments that are *owed* to a store or a federated cluster, because it may have the blob and has not answered.
+//! Acknowledgments that are *owed* to a store or a federated cluster, because it may have the blob and has not
+//! answered.
 //!
-//! This is the only place that repeats an acknowledgment. Each is a durable record until its target has confirmed it, or
-//! the blob has expired. The records are of the same kind as tombstones, so they are handed on like these when nodes
+//! This is the only place that repeats an acknowledgment. Each is a durable record until its target has confirmed it,
+//! or the blob has expired. The records are of the same kind as tombstones, so they are handed on like these when nodes
 //! come and go, and every node that has one sends it.
 
 use std::sync::Arc;

@@ -206,8 +206,8 @@ impl RefusedSenders {
     }
 }
 
-/// Returns the digest of the `sender_id` in a blob's header at each of these spellings of an address, or none if the blob
-/// has no `sender_id`.
+/// Returns the digest of the `sender_id` in a blob's header at each of these spellings of an address, or none if the
+/// blob has no `sender_id`.
 fn names_at(spellings: impl IntoIterator<Item = DigestKey>, header: &Bytes) -> impl Iterator<Item = DigestKey> {
     let sender_id = BlobHeader::decode(header).map(|header| header.sender_id).filter(|id| !id.is_empty());
     spellings

@@ -25,8 +25,8 @@ impl Origin {
         SenderKey(self.user().unwrap_or_else(|| addresses.of(self.address)).0)
     }
 
-    /// Returns the key for the client's rate limit: its proven key, or else `name` combined with its subject or address.
-    /// Anybody can give any name, so a name alone would let a stranger use up another client's limit.
+    /// Returns the key for the client's rate limit: its proven key, or else `name` combined with its subject or
+    /// address. Anybody can give any name, so a name alone would let a stranger use up another client's limit.
     pub(crate) fn bucket(&self, name: &str) -> DigestKey {
         self.key_digest().unwrap_or_else(|| {
             let user = self.user().unwrap_or_else(|| DigestKey::of_address(self.address));

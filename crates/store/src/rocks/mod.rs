@@ -107,7 +107,8 @@ impl RocksStore {
         let failed =
             |error: std::io::Error| StoreError::Open { path: directory.to_path_buf(), detail: error.to_string() };
         let directory = directory.open().map_err(failed)?;
-        // RocksDB's own lock keeps other processes out. Within a process it compares paths, and each opening has its own.
+        // RocksDB's own lock keeps other processes out. Within a process it compares paths, and each opening has its
+        // own.
         if !directory.try_lock() {
             return Err(StoreError::Locked { path: directory.to_path_buf() });
         }
