@@ -73,11 +73,11 @@ impl World {
     async fn cause(&self, fault: Fault, node: &Node) -> anyhow::Result<()> {
         let number = node.number;
         match fault {
-            Fault::Crash => self.reboot(node, "is killed", || Ok(())).await?,
+            Fault::Crash => self.reboot(node, "is killed", None).await,
             Fault::Restart => {
                 self.begin(Trouble::Down(number));
                 self.drain(node, false).await;
-                self.reboot(node, "has stopped", || Ok(())).await?;
+                self.reboot(node, "has stopped", None).await;
                 self.end(Trouble::Down(number));
             }
             Fault::Pause => self.pause(node, outage()).await,
@@ -157,20 +157,16 @@ impl World {
         self.end(Trouble::Paused(node.number));
     }
 
-    /// Ends the node's process, calls `meanwhile`, and starts the node after an outage.
-    async fn reboot(
-        &self,
-        node: &Node,
-        why: &str,
-        meanwhile: impl FnOnce() -> anyhow::Result<()>,
-    ) -> anyhow::Result<()> {
+    /// Ends the node's process, and starts it after an outage, with `other_disk` if there is one.
+    async fn reboot(&self, node: &Node, why: &str, other_disk: Option<Disk>) {
         self.begin(Trouble::Down(node.number));
         self.switch_off(node, why).await;
-        meanwhile()?;
+        if let Some(disk) = other_disk {
+            node.disk.replace(disk);
+        }
         sleep(outage()).await;
         self.switch_on(node).await;
         self.end(Trouble::Down(node.number));
-        Ok(())
     }
 
     async fn switch_off(&self, node: &Node, why: &str) {
@@ -217,7 +213,7 @@ impl World {
             sleep(random_time(500..=5_000) + self.clock_range()).await;
             self.switch_on(node).await;
         } else {
-            self.reboot(node, "has stopped with data left", || Ok(())).await?;
+            self.reboot(node, "has stopped with data left", None).await;
         }
         self.end(trouble);
         Ok(())
@@ -231,10 +227,10 @@ impl World {
             self.dismiss(node).await;
         } else if self.drain(node, true).await {
             let returned = self.messages_on(&old.volume);
-            self.reboot(node, "gets its old disk back", || Ok(drop(node.disk.replace(old)))).await?;
+            self.reboot(node, "gets its old disk back", Some(old)).await;
             returned.into_iter().for_each(|number| self.history.borrow_mut().messages[number].lost_with = None);
         } else {
-            self.reboot(node, "has stopped with data left", || Ok(())).await?;
+            self.reboot(node, "has stopped with data left", None).await;
         }
         self.end(Trouble::Down(node.number));
         Ok(())

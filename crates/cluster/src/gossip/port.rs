@@ -224,7 +224,7 @@ mod tests {
         sealed.send(from, &payload).await.unwrap();
         let (mut reassembler, mut buffer, now) = (Reassembler::default(), vec![0; MAX_DATAGRAM_BYTES], Instant::now());
         let whole = loop {
-            let length = other.recv(&mut buffer).await.unwrap();
+            let (length, _) = other.recv_from(&mut buffer).await.unwrap();
             assert!(length <= UNFRAGMENTED_BYTES);
             if let Some(whole) = reassembler.add(from, sealer().open(&buffer[..length]).unwrap(), now.into_std()) {
                 break whole;

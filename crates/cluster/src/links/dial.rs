@@ -65,7 +65,7 @@ mod tests {
         // The system refuses a name with an empty label without asking a name server.
         for name in ["relay..invalid", "localhost"] {
             let tcp = connect(&format!("{name}:{}", address.port()), (ip, 7401).into()).await.unwrap();
-            assert_eq!(tcp.peer_addr().unwrap(), address, "{name}");
+            assert!(matches!(tcp, Either::Left(tcp) if tcp.peer_addr().unwrap() == address), "{name}");
         }
     }
 }

@@ -296,7 +296,7 @@ async fn gossip_of(node: &str, seed: &Node, pairs: Vec<(String, String)>) -> Chi
     let cluster: ClusterId = "c".parse().unwrap();
     let key = ClusterSecret::from_text(SECRET).unwrap().gossip_key(&cluster).unwrap();
     let sealer = Sealer::new(&key, &cluster).unwrap();
-    let (transport, mut port) = SealedTransport::new(socket, sealer, Partition::default(), Metrics::new());
+    let (transport, mut port) = SealedTransport::new(Box::new(socket), sealer, Partition::default(), Metrics::new());
     tokio::spawn(async move { while port.recv().await.is_ok() {} });
     let config = chitchat::ChitchatConfig {
         gossip_interval: Duration::from_millis(100),

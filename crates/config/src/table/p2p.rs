@@ -28,8 +28,8 @@ settings! {
     P2P_PORT = Setting::new(
         "RELAY_P2P_PORT",
         Kind::integer(0, 65_535, Unit::Count),
-        "TCP and QUIC port for libp2p peers, on all interfaces. 0 picks free ports. By default, libp2p follows a client \
-         port on loopback",
+        "TCP and QUIC port for libp2p peers, on all interfaces. 0 picks free ports. By default, libp2p follows a \
+         client port on loopback",
     )
     .or("4001")
     .aliases(&[Alias::whole("DUSK_RELAY_PORT")]);

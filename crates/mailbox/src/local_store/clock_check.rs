@@ -31,8 +31,8 @@ impl LocalStore {
         }
         let problem = if is_doubtful {
             tracing::error!(
-                "the clocks of this node and of others differ by more than an hour; expired blobs stay on disk until the \
-                 clocks agree. Check the time synchronization of all nodes"
+                "the clocks of this node and of others differ by more than an hour; expired blobs stay on disk until \
+                 the clocks agree. Check the time synchronization of all nodes"
             );
             Some("the clock differs from those of other nodes by more than an hour, so expired blobs stay")
         } else {
