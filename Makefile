@@ -171,7 +171,11 @@ release-test: ## test the release steps against a local registry (needs root)
 	tests/release/run.sh
 
 ##@ Long tests and benchmarks
-.PHONY: nemesis disasters soak crowd overload fill upgrade client-upgrade image-test fuzz performance bench client-bench attachment-bench
+.PHONY: simulate nemesis disasters soak crowd overload fill upgrade client-upgrade image-test fuzz performance bench client-bench attachment-bench
+
+simulate: compilers ## search clusters in simulated time for faults, or replay SEED (see crates/simulation/README.md)
+	cargo run --profile simulation -p waystation-simulation --example simulate -- \
+		$(if $(SEED),replay $(SEED),search) $(SIMULATE_OPTIONS)
 
 nemesis: ## test a cluster under partitions and crashes (see tests/nemesis/README.md)
 	$(PYTHON) tests.nemesis --setup $(NEMESIS_SETUP) --load $(NEMESIS_LOAD) \

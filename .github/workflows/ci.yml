@@ -83,6 +83,20 @@ jobs:
           sudo chown -R "$USER" ~/.cache target
 
   # No release is published without arm64, so this compiles it before a tag does, in the same container.
+  simulation:
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/rust
+        with:
+          job: simulation
+      # Each night has seeds of its own.
+      - run: make simulate SIMULATE_OPTIONS="--from $(date +%Y%m%d)00000 --count 3000"
+
   arm64:
     runs-on: ubuntu-24.04-arm
     container: rust:1.95-bookworm

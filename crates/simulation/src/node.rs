@@ -2,14 +2,15 @@
 
 use std::cell::{Cell, RefCell};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::bail;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
-use tempfile::TempDir;
 use tokio::io::AsyncReadExt;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -43,15 +44,17 @@ const SECRET: &str = "00112233445566778899aabbccddeeff00112233445566778899aabbcc
 /// A store with the data directory beside it.
 pub struct Disk {
     pub volume: Arc<Volume>,
-    folder: TempDir,
+    folder: PathBuf,
     opening: Opening,
     first_start: FirstStart,
 }
 
 impl Disk {
     pub fn empty() -> anyhow::Result<Self> {
-        // The node syncs its small files, which a folder in memory does at once.
-        let folder = TempDir::new_in("/dev/shm").or_else(|_| TempDir::new())?;
+        static COUNT: AtomicUsize = AtomicUsize::new(0);
+        // The working directory is a temporary one.
+        let folder = std::path::absolute(format!("disk{}", COUNT.fetch_add(1, Ordering::Relaxed)))?;
+        std::fs::create_dir(&folder)?;
         Ok(Self { volume: Arc::default(), folder, opening: Opening::Created, first_start: FirstStart::NoList })
     }
 
@@ -166,7 +169,7 @@ impl Node {
     }
 
     fn config(&self) -> anyhow::Result<Config> {
-        let data_dir = self.disk.borrow().folder.path().display().to_string();
+        let data_dir = self.disk.borrow().folder.display().to_string();
         let settings = self.settings.iter().map(|(name, value)| (*name, value.as_str()));
         Ok(Config::from_pairs(settings.chain([("RELAY_DATA_DIR", data_dir.as_str())]))?)
     }

@@ -8,6 +8,7 @@ use futures::future::{join_all, try_join_all};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rustix::process::{Resource, Rlimit, setrlimit};
+use tempfile::TempDir;
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 use tracing::Level;
@@ -39,11 +40,17 @@ const MAX_CPU_SECONDS: u64 = if cfg!(debug_assertions) { 300 } else { 30 };
 pub fn replay(seed: u64, prints_all: bool, logs: Targets) -> anyhow::Result<bool> {
     setrlimit(Resource::Cpu, Rlimit { current: Some(MAX_CPU_SECONDS), maximum: Some(MAX_CPU_SECONDS) })?;
     trace::collect_logs(logs)?;
+    // Nodes sync their small files, which a folder in memory does at once. It is made before the random numbers are
+    // seeded, because finding a free name takes more of them while other runs are under way.
+    let folder = TempDir::new_in("/dev/shm").or_else(|_| TempDir::new())?;
+    std::env::set_current_dir(&folder)?;
+    let path = folder.path().to_owned();
     let default_hook = std::panic::take_hook();
     // Tokio would catch the panic of a task, and a node survives some.
     std::panic::set_hook(Box::new(move |panic| {
         default_hook(panic);
         println!("seed {seed} fails: {}", panic.to_string().replace('\n', " "));
+        drop(std::fs::remove_dir_all(&path));
         std::process::exit(1);
     }));
     mad_turmoil::rand::set_rng(StdRng::seed_from_u64(seed));
