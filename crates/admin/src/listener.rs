@@ -92,7 +92,10 @@ pub fn incoming(
 
 async fn is_from_own_user(tcp: &TcpStream, client: SocketAddr) -> bool {
     let Ok(server) = tcp.local_addr() else { return false };
-    tokio::task::spawn_blocking(move || waystation_platform::is_from_own_user(client, server)).await.unwrap_or(false)
+    // A disk that hangs can hold all of Tokio's threads for blocking calls, and the operator needs this port most then.
+    let (answer, answered) = tokio::sync::oneshot::channel();
+    let ask = move || answer.send(waystation_platform::is_from_own_user(client, server));
+    std::thread::Builder::new().name("admin caller".to_owned()).spawn(ask).is_ok() && answered.await.unwrap_or(false)
 }
 
 impl Stream {

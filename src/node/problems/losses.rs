@@ -29,7 +29,7 @@ use waystation_runtime::drain_state::{DrainState, Phase};
 use waystation_runtime::join_phase::JoinPhase;
 use waystation_runtime::supervisor::Supervisor;
 use waystation_store::data_dir::KNOWN_STORES;
-use waystation_store::{Opening, RocksStore};
+use waystation_store::{Opening, Records, RocksStore};
 
 /// Timeout for the store to forget a dismissed node. The next round tries again.
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -122,12 +122,13 @@ impl LossReport {
             metrics,
         };
         let handle = Handle { requests: sender, dismissed: this.dismissed.subscribe() };
-        supervisor.spawn_until_stopped("loss report", this.run(stores.database.is_none()));
+        let is_on_disk = stores.folder.is_some() && stores.database.is_none();
+        supervisor.spawn_until_stopped("loss report", this.run(is_on_disk.then(|| stores.records.clone())));
         Arc::new(handle)
     }
 
-    async fn run(mut self, is_on_disk: bool) {
-        if let Some((disk, statement)) = self.disk.clone().zip(self.statement).filter(|_| is_on_disk) {
+    async fn run(mut self, on_disk: Option<Arc<dyn Records>>) {
+        if let Some((disk, statement)) = on_disk.zip(self.statement) {
             self.arrivals = Some(Arrivals::read(disk, statement).await);
         }
         let mut view = self.membership.watch();

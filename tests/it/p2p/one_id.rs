@@ -33,6 +33,7 @@ impl Balanced {
             ("RELAY_P2P_EXTERNAL_ADDRS", &external),
             ("RELAY_TURN_PUBLIC_HOST", "turn.example"),
             ("RELAY_TURN_SECRET", "the secret of the TURN server"),
+            ("RELAY_TURN_P2P_CREDENTIALS", "true"),
         ];
         let nodes = TestNode::cluster(count, &settings).await;
         until("the nodes know that they share an id", || nodes.iter().all(|node| host(node).addresses.is_id_shared()))
