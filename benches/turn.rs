@@ -4,7 +4,7 @@
 //! benchmark compares the CPU time of the servers for each datagram that they relay. It needs
 //! Debian's package `coturn`.
 //!
-//! `make bench BENCH=turn`
+//! `make bench BENCH=turn`. With `BINARY=OLD:NEW`, an earlier relay takes the place of coturn.
 
 mod calls;
 mod servers;
@@ -16,7 +16,7 @@ use calls::client::Client;
 use calls::server::TurnServer;
 use calls::{LOADS, Load, Measurement};
 use serde_json::json;
-use servers::record;
+use servers::{binaries, binary, record};
 use waystation_bench::process::require_open_files;
 
 /// Runs of each load through each server in turn. The median is reported.
@@ -36,10 +36,13 @@ fn main() -> anyhow::Result<()> {
     memory()
 }
 
-/// coturn, and this relay.
+/// The peer, and this relay.
 fn start() -> anyhow::Result<[TurnServer; 2]> {
     let workers = available_parallelism()?.get();
-    Ok([TurnServer::coturn(workers)?, TurnServer::waystation()?])
+    Ok(match &binaries()?[..] {
+        [before, after] => [TurnServer::waystation("before", before)?, TurnServer::waystation("after", after)?],
+        _ => [TurnServer::coturn(workers)?, TurnServer::waystation("waystation", &binary()?)?],
+    })
 }
 
 fn compare() -> anyhow::Result<()> {

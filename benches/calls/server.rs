@@ -1,6 +1,7 @@
 //! TURN servers on loopback, each a process of its own.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
 use std::process::Command;
 use std::{fs, io};
 
@@ -9,7 +10,7 @@ use tempfile::{NamedTempFile, TempDir};
 use waystation_bench::process::{Usage, usage};
 
 use super::client::Client;
-use crate::servers::{Running, await_ready, binary, free_port};
+use crate::servers::{Running, await_ready, free_port};
 
 /// The secret that signs credentials for both servers.
 pub const SECRET: &str = "0123456789abcdef";
@@ -50,7 +51,7 @@ impl TurnServer {
     }
 
     /// Starts this relay, which has a worker for each core, with limits that the load does not reach.
-    pub fn waystation() -> anyhow::Result<Self> {
+    pub fn waystation(name: &'static str, binary: &Path) -> anyhow::Result<Self> {
         let port = free_port();
         let settings = [
             ("RELAY_STORAGE_BACKEND", "memory"),
@@ -69,7 +70,7 @@ impl TurnServer {
             ("RELAY_TURN_ADDRESS_MAX_ALLOCATIONS", "1000000"),
             ("RELAY_TURN_ADDRESS_RATE_LIMIT", "100000000"),
         ];
-        Self::start("waystation", Command::new(binary()?), port, |program, folder| {
+        Self::start(name, Command::new(binary), port, |program, folder| {
             Running::node(program.arg("serve"), &settings, folder)
         })
     }
