@@ -51,19 +51,27 @@ enum Source {
     Saved(Vec<u8>),
 }
 
+async fn has_saved(records: &dyn Records, prefix: &[u8]) -> Result<bool, StoreError> {
+    Ok(!records.scan(prefix, None, 1, time::now()).await?.is_empty())
+}
+
 impl FormerRecords {
-    /// Returns `None` if there is nothing to merge.
-    pub async fn find(
+    /// Returns the stores on the disk that are still to be merged, or `None` if the database has nothing either.
+    pub async fn find(config: &Config, stores: &Stores) -> Result<Option<Vec<PathBuf>>, StartError> {
+        let replaced = if stores.disk.is_some() { backup::unmerged_stores(&config.data_dir)? } else { Vec::new() };
+        let has_any = !replaced.is_empty() || (stores.database.is_some() && has_saved(&*stores.records, SAVED).await?);
+        Ok(has_any.then_some(replaced))
+    }
+
+    pub fn new(
         config: &Config,
+        replaced: Vec<PathBuf>,
         stores: &Stores,
         cluster: &Cluster,
         mailbox: &MailboxService,
-    ) -> Result<Option<Self>, StartError> {
-        let replaced = if stores.disk.is_some() { backup::unmerged_stores(&config.data_dir)? } else { Vec::new() };
+    ) -> Self {
         let (data_dir, records) = (config.data_dir.clone(), stores.records.clone());
-        let this = Self { data_dir, replaced, records, cluster: cluster.clone(), mailbox: mailbox.clone() };
-        let has_any = !this.replaced.is_empty() || (stores.database.is_some() && this.has_saved(SAVED).await?);
-        Ok(has_any.then_some(this))
+        Self { data_dir, replaced, records, cluster: cluster.clone(), mailbox: mailbox.clone() }
     }
 
     /// Merges everything. Tries again for as long as the node's store fails.
@@ -89,7 +97,7 @@ impl FormerRecords {
         }
         // A second restore before any node has started saves the saved records once more.
         let mut prefix = SAVED.to_vec();
-        while self.has_saved(&prefix).await? {
+        while has_saved(&*self.records, &prefix).await? {
             self.merge_source(&Source::Saved(prefix.clone())).await?;
             prefix.extend(SAVED);
         }
@@ -104,10 +112,6 @@ impl FormerRecords {
             backup::set_merged(self.data_dir.path());
         }
         Ok(())
-    }
-
-    async fn has_saved(&self, prefix: &[u8]) -> Result<bool, StoreError> {
-        Ok(!self.records.scan(prefix, None, 1, time::now()).await?.is_empty())
     }
 
     /// Returns whether the source could be read in full. Damage does not stop the node, because it is the usual reason

@@ -130,10 +130,13 @@ impl<'a> Start<'a> {
         let stamped = stamp::renew(stores.folder.clone(), &me, first_start).await;
         let secret = settings::cluster_secret(config)?;
         let noise = noise_key::responder(config, &secret)?;
+        // Gossip may show that the database is the wrong copy. The node then waits for the right one, so it reads now
+        // what it cannot start without.
+        let tokens = RequiredTokens::check_store(config, &stores, supervisor).await?;
+        let former_stores = FormerRecords::find(config, &stores).await?;
         let Gossiping { cluster, membership, cut, turn, turn_credentials } =
             self.gossip(me, ports.nodes, &stores, &secret, tls_port.as_ref()).await?;
         let is_empty = self.judge_store(&cluster, &stores, first_start).await;
-        let tokens = RequiredTokens::check_store(config, &stores, supervisor).await?;
         let certificates = self.start_certificates(&cluster, &membership, &secret).await?;
         if let Some((turn, certificates)) = turn.as_ref().zip(certificates.clone()) {
             turn.use_certificates(Box::new(move |name| Box::pin(certificate_for(certificates.clone(), name))));
@@ -152,7 +155,8 @@ impl<'a> Start<'a> {
         let mailbox =
             self.start_mailbox(&cluster, &membership, &stores, &http.edge, noise.clone(), stamped.as_ref()).await;
         let move_in = MoveIn::prepare(&stores, &cluster, &mailbox, metrics).await?;
-        let former_records = FormerRecords::find(config, &stores, &cluster, &mailbox).await?;
+        let former_records =
+            former_stores.map(|replaced| FormerRecords::new(config, replaced, &stores, &cluster, &mailbox));
         let p2p = self.start_p2p(&cluster, &membership, &stores, turn_credentials.clone(), tls_port.clone()).await?;
         let keys = ClientKeys {
             noise: noise.key().public_text(),
