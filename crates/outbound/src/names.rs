@@ -124,7 +124,8 @@ impl Names {
         let name = Name { asked: Instant::now(), answer, before };
         let host = host.to_owned();
         names.insert(host.clone(), name.clone());
-        tokio::task::spawn_blocking(move || sender.send_replace(Some(ask(&host))));
+        // A disk that hangs can hold all of Tokio's threads. Without a thread, the name keeps its last addresses.
+        drop(std::thread::Builder::new().name("look-up".into()).spawn(move || sender.send_replace(Some(ask(&host)))));
         name
     }
 
@@ -176,6 +177,23 @@ mod tests {
         answer.send(at(2)).unwrap();
         pending.answer.changed().await.unwrap();
         assert_eq!(names.last_known("db"), at(2));
+    }
+
+    #[tokio::test]
+    async fn only_so_many_names_are_remembered() {
+        let names = Names::default();
+        for number in 0..=MAX_NAMES {
+            assert_eq!(names.look_up(&format!("host{number}"), |_| Ok(at(1))).await.unwrap(), at(1));
+            assert!(names.0.lock().len() <= MAX_NAMES);
+        }
+    }
+
+    #[test]
+    fn a_name_is_found_while_all_threads_for_blocking_calls_hang() {
+        let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
+        let (_release, held) = std::sync::mpsc::channel::<()>();
+        runtime.spawn_blocking(move || held.recv());
+        assert_eq!(runtime.block_on(Names::default().look_up("db", |_| Ok(at(1)))).unwrap(), at(1));
     }
 
     #[tokio::test]
