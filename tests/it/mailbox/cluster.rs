@@ -186,7 +186,8 @@ async fn a_blob_acknowledged_while_its_node_is_unreachable_is_not_delivered_agai
     recipient.settle().await;
     recipient.close().await;
     heal(&nodes).await;
-    sender.store("n", &id('b'), b"y").await;
+    // The first sender gets its receipt at any moment now.
+    TestMailbox::plain(nodes[1].public, &id('c')).await.store("n", &id('b'), b"y").await;
     let mut recipient = TestMailbox::plain(nodes[0].public, &id('b')).await;
     recipient.expect_blob(b"y").await;
     recipient.settle().await;
