@@ -51,9 +51,10 @@ class Cluster:
         # A node that is sick from its start may never be ready.
         until(f"{node.name} serves", lambda: process.check_runs() or "Press Ctrl+C" in log.read_text())
 
-    def start_console(self) -> Process:
+    def start_console(self, *options: str) -> Process:
         """Starts the console, and waits until it serves its page."""
-        console = self.run("console", "--addr", self.nodes[0].addresses["ADMIN"], "--listen", self.console_address)
+        addresses = ["--addr", self.nodes[0].addresses["ADMIN"], "--listen", self.console_address]
+        console = self.run("console", *addresses, *options)
         until("the console serves", lambda: console.check_runs() or loopback.get(self.console_address, "/"))
         return console
 

@@ -2,11 +2,13 @@
 
 import re
 import time
+from typing import Any
 
 import pytest
 from playwright.sync_api import expect
 
 from tests.console.cluster import MARKUP, REMOTE_URL, running_cluster
+from tests.console.watch import edited
 from tests.harness.until import until
 
 # Any valid public key will do, so this is the base point of Ed25519.
@@ -135,9 +137,22 @@ def test_a_broken_link_to_the_other_region_is_shown(watch):
     watch.cluster.processes[watch.cluster.remote].kill()
     expect(watch.page.locator("#federated .state")).to_have_text("down")
     expect(watch.page.locator("#federated .connector")).to_have_text("0 of 3 up")
-    expect(watch.page.locator(".node .state")).to_have_text(["needs attention"] * 3)
+    expect(watch.page.locator('#problems [data-kind="federation_down"] .where')).to_have_text("Between regions")
+    expect(watch.page.locator(".node .state")).to_have_text(["serving"] * 3)
+    expect(watch.page.locator("#totals")).to_contain_text("3 of 3 healthy")
     watch.cluster.start(watch.cluster.remote)
     watch.all_serve()
+
+
+def test_the_problems_of_the_other_region_have_plain_names(watch):
+    def sicken(cluster: dict[str, Any]) -> None:
+        cluster["federated"][0]["problems"] = [{"kind": "disk_full", "detail": "the disk of us-1 is full"}]
+
+    with edited(watch.page, sicken):
+        problem = watch.page.locator("#federated [data-kind=problem]")
+        expect(problem.locator("summary")).to_have_text("Disk full")
+        problem.locator("summary").click()
+        expect(problem.get_by_text("the disk of us-1 is full")).to_be_visible()
 
 
 def test_the_page_says_that_its_node_is_away_and_comes_back(watch):

@@ -1,15 +1,13 @@
 """The page while a `SickCluster` gets worse. Each test goes on where the one before it has ended."""
 
 import re
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
 from typing import Any
 
 import pytest
-from playwright.sync_api import Locator, Page, Route, expect
+from playwright.sync_api import Locator, Page, expect
 
 from tests.console.sick_cluster import running_sick_cluster
-from tests.console.watch import PHONE, SIZE
+from tests.console.watch import PHONE, SIZE, edited
 from tests.harness.until import until
 
 LAPTOP = {"width": 1280, "height": 720}
@@ -39,22 +37,6 @@ def _all_problems_are_in_view(page: Page) -> None:
     page.evaluate("scrollTo(0, 0)")
     for row in page.locator("#problems .problem").all():
         expect(row).to_be_in_viewport(ratio=0.99)
-
-
-@contextmanager
-def _edited(page: Page, edit: Callable[[dict[str, Any]], None]) -> Iterator[None]:
-    """Changes each reading on its way to the page, for clusters that would be too large or too old to start here."""
-
-    def answer(route: Route) -> None:
-        reading = route.fetch().json()
-        edit(reading["cluster"])
-        route.fulfill(json=reading)
-
-    page.route("**/api/cluster*", answer)
-    try:
-        yield
-    finally:
-        page.unroute_all(behavior="wait")
 
 
 def test_the_database_is_on_the_map_and_its_bytes_are_shown_once(watch):
@@ -151,7 +133,7 @@ def test_the_problems_of_a_large_cluster_are_seen_without_scrolling(watch):
             for index, name in enumerate(ids)
         ]
 
-    with _edited(watch.page, enlarge):
+    with edited(watch.page, enlarge):
         expect(watch.page.locator("#problems .problem")).to_have_count(20)
         _all_problems_are_in_view(watch.page)
         expect(watch.page.locator('.node[data-tone="bad"]')).to_have_count(40)
@@ -162,7 +144,7 @@ def test_what_a_silent_node_does_not_tell_is_unknown(watch):
     def silence(cluster: dict[str, Any]) -> None:
         cluster["nodes"] = [node | {"vitals": None, "cores": None} for node in cluster["nodes"]]
 
-    with _edited(watch.page, silence), watch.panel(watch.cluster.nodes[0]):
+    with edited(watch.page, silence), watch.panel(watch.cluster.nodes[0]):
         for term in ("Uptime", "CPU", "Memory", "Disk"):
             expect(watch.fact(term)).to_have_text("unknown")
         expect(watch.page.locator("figure:visible")).to_have_count(8)

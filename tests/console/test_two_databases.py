@@ -85,5 +85,15 @@ def test_without_lines_each_database_names_its_nodes(watch):
     expect(watch.page.locator(".database .users:visible")).to_have_text(["Used by eu-1, eu-3", "Used by eu-2, eu-4"])
 
 
+def test_a_dismissed_database_leaves_the_map_with_its_nodes(watch):
+    page, admin = watch.page, watch.cluster.nodes[0].addresses["ADMIN"]
+    lost = page.locator(".database .store-id").last.text_content()
+    expect(page.locator('#problems [data-kind="node_lost"]')).to_contain_text(lost)
+    watch.cluster.run("admin", "--addr", admin, "dismiss", lost).finish(60)
+    expect(page.locator(".node > b")).to_have_text(["eu-1", "eu-3"])
+    expect(page.locator(".database .state")).to_have_text("serving")
+    expect(page.locator("#problems-title")).to_have_text("No problems")
+
+
 def test_the_browser_has_logged_nothing_and_loaded_nothing_from_elsewhere(watch):
     assert not watch.errors, watch.errors

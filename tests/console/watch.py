@@ -1,9 +1,10 @@
 """The console's page, as a test sees it."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from typing import Any
 
-from playwright.sync_api import Locator, Page, expect
+from playwright.sync_api import Locator, Page, Route, expect
 
 from tests.console.cluster import Cluster
 from tests.harness.node import Node
@@ -11,6 +12,22 @@ from tests.harness.process import Process
 
 PHONE = {"width": 360, "height": 740}
 SIZE = r"[\d.]+ [KMGT]iB"
+
+
+@contextmanager
+def edited(page: Page, edit: Callable[[dict[str, Any]], None]) -> Iterator[None]:
+    """Changes each reading on its way to the page, for clusters that would be too large or too old to start here."""
+
+    def answer(route: Route) -> None:
+        reading = route.fetch().json()
+        edit(reading["cluster"])
+        route.fulfill(json=reading)
+
+    page.route("**/api/cluster*", answer)
+    try:
+        yield
+    finally:
+        page.unroute_all(behavior="wait")
 
 
 class Watch:

@@ -14,8 +14,8 @@ pub trait Dismissals: Send + Sync {
     /// Dismisses a node throughout the cluster. The dismissal is durable on this node when the call returns.
     async fn dismiss(&self, node: NodeId) -> Result<Dismissed, DismissError>;
 
-    /// Whether the node with this id is absent and dismissed.
-    fn is_dismissed(&self, node: &str) -> bool;
+    /// The ids of the nodes that are absent and dismissed, sorted.
+    fn dismissed(&self) -> Vec<String>;
 }
 
 /// The result of a successful dismissal.

@@ -6,7 +6,7 @@ use futures::Stream;
 use tokio::sync::watch;
 use tonic::Status;
 
-use super::proto::{Member, MemberChange, MemberEvent};
+use super::proto::{ListMembersResponse, Member, MemberChange, MemberEvent};
 use super::service::Service;
 use super::watch::{Change, Entries, watch};
 use waystation_cluster::view::{self, View};
@@ -15,6 +15,14 @@ impl Service {
     /// Returns the live nodes, sorted by id.
     pub(super) fn members(&self) -> Vec<Member> {
         members_by_id(&self.parts.membership.view()).into_values().collect()
+    }
+
+    /// Returns the live nodes, and those that are absent on purpose.
+    pub(super) fn member_list(&self) -> ListMembersResponse {
+        // The view follows gossip, so it is read first: a node that it lacks is already known to have drained.
+        let members = self.members();
+        let drained_nodes = self.parts.membership.drained_nodes();
+        ListMembersResponse { members, drained_nodes, dismissed_nodes: self.parts.dismissals.dismissed() }
     }
 
     /// Streams the live nodes, then each change.

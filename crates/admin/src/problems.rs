@@ -23,9 +23,8 @@ impl Service {
         reports.sort_by(|(one, _), (other, _)| one.cmp(other));
         let mut problems = merge(reports);
         // Other nodes learn of a dismissal a moment later.
-        problems.retain(|problem| {
-            problem.kind != Kind::NodeLost.name() || !self.parts.dismissals.is_dismissed(&problem.subject)
-        });
+        let dismissed = self.parts.dismissals.dismissed();
+        problems.retain(|problem| problem.kind != Kind::NodeLost.name() || !dismissed.contains(&problem.subject));
         let losses = merge(vec![(self.parts.cluster.me.node.clone(), self.parts.metrics.problems.losses())]);
         // The age of a problem starts again when its node restarts, but the time of a loss is stored.
         for problem in &mut problems {

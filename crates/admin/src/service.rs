@@ -133,9 +133,7 @@ calls! { |this, caller, request|
     async fn describe_node(DescribeNodeRequest) -> DescribeNodeResponse { this.description_of(&request).await }
 
     #[ListMembers, Reader]
-    async fn list_members(ListMembersRequest) -> ListMembersResponse {
-        Ok(ListMembersResponse { members: this.members() })
-    }
+    async fn list_members(ListMembersRequest) -> ListMembersResponse { Ok(this.member_list()) }
 
     #[ListPeers, Reader]
     async fn list_peers(ListPeersRequest) -> ListPeersResponse { Ok(ListPeersResponse { peers: this.clusters()? }) }

@@ -101,7 +101,7 @@ impl MailboxService {
             Connections::new(&parts, access.clone(), push.clone(), admission, noise, config.noise.required);
         let offload = Offload::new(&config.federation, &parts, gossiped);
         let server = Server::new(&parts, access.clone(), offload.clone());
-        let largest = LargestScan::new(&context, store.clone(), |_| Duration::from_secs(60));
+        let largest = LargestScan::new(&context, store.clone(), |took| (took * 20).min(Duration::from_secs(60)));
         let totals = LargestScan::new(&context, store, |took| took * 20);
         Self { inner: Arc::new(Inner { context, parts, access, connections, push, offload, server, largest, totals }) }
     }
@@ -271,13 +271,14 @@ impl MailboxService {
         self.inner.connections.room.refused_bytes.load(Ordering::Relaxed)
     }
 
-    /// Returns the largest mailboxes of this node by the last scan. Starts a new scan if the last is a minute old or
-    /// `anew` is set, unless one is running, and waits for it for up to `timeout`.
+    /// Returns the largest mailboxes of this node by the last scan, which is reused for twenty times as long as it
+    /// took, and for a minute at most. After that, or with `anew`, it starts a new scan unless one is running, and
+    /// waits for it for up to `timeout`.
     pub async fn largest(&self, anew: bool, timeout: Duration) -> Arc<LargestMailboxes> {
         self.inner.largest.result(anew, timeout).await
     }
 
-    /// Does the same for callers that ask all the time: a result is reused for twenty times as long as its scan took.
+    /// Does the same for callers that ask all the time, and so may get a result that is older than a minute.
     pub async fn totals(&self, timeout: Duration) -> Arc<LargestMailboxes> {
         self.inner.totals.result(false, timeout).await
     }

@@ -74,7 +74,7 @@ impl Connector {
         if is_tls {
             endpoint = endpoint.tls_config(tls(target)?)?;
         }
-        let token_file = target.token_file.as_deref().filter(|file| !file.as_os_str().is_empty());
+        let token_file = target.token_file.as_deref().filter(|_| target.has_token());
         Ok(Self { endpoint, metadata: Metadata { token: token_file.map(token).transpose()?, reason: None } })
     }
 
@@ -100,6 +100,11 @@ impl Target {
     /// Returns the admin port at `address`, without TLS and token.
     pub fn plain(address: SocketAddr) -> Self {
         Self { addr: address.to_string(), token_file: None, ca: None, cert: None, key: None, server_name: None }
+    }
+
+    /// Whether calls carry a token.
+    pub fn has_token(&self) -> bool {
+        self.token_file.as_deref().is_some_and(|file| !file.as_os_str().is_empty())
     }
 
     /// Returns the URL of the admin port.

@@ -23,6 +23,13 @@ pub struct Database {
     durability: Option<String>,
 }
 
+impl Database {
+    /// Returns its nodes if all of them are missing, and the database is among the `dismissed`.
+    pub fn given_up(&self, dismissed: &[String]) -> &[String] {
+        if self.nodes.is_empty() && dismissed.contains(&self.id) { &self.missing } else { &[] }
+    }
+}
+
 /// Groups the nodes by database. A database from the previous result, `before`, is kept while any of its nodes is
 /// missing, so that it does not vanish from the map when all its nodes are down.
 pub fn databases(nodes: &[NodeMetrics], before: &[Database], is_missing: impl Fn(&str) -> bool) -> Vec<Database> {

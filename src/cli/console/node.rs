@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use anyhow::Context;
+use serde::Serialize;
 use tokio::sync::Mutex;
-use tonic::Code;
+use tonic::{Code, Status};
 
 use super::series;
 use crate::cli::admin::{Client, Connector, Target, describe, is_changed};
 use waystation_admin::proto::{
-    ClusterStatusRequest, DescribeNodeRequest, DescribeNodeResponse, ListMembersRequest, ListMetricsRequest,
-    ListMetricsResponse, ListPeersRequest, ListProblemsRequest, ListProblemsResponse, Member, Peer,
+    ClusterStatusRequest, DescribeNodeRequest, DescribeNodeResponse, ListMembersRequest, ListMembersResponse,
+    ListMetricsRequest, ListMetricsResponse, ListPeersRequest, ListProblemsRequest, ListProblemsResponse, Peer,
 };
 use waystation_domain::causes::with_causes;
 
@@ -21,10 +22,28 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Default)]
 pub struct Reading {
     pub cluster_id: String,
-    pub members: Vec<Member>,
+    pub members: ListMembersResponse,
     pub metrics: ListMetricsResponse,
     pub problems: ListProblemsResponse,
     pub federated: Vec<Peer>,
+}
+
+/// Why a call has failed.
+#[derive(Debug)]
+pub struct Failure {
+    /// A sentence for the operator.
+    pub reason: String,
+    /// `None` unless the node has answered, and has turned the console away.
+    pub refusal: Option<Refusal>,
+}
+
+/// What the node does not accept.
+#[derive(Debug, Clone, Copy, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Refusal {
+    NoToken,
+    Token,
+    Role,
 }
 
 /// The admin port of the node that the console shows.
@@ -44,8 +63,8 @@ impl AdminPort {
         Self { target, connection: Mutex::default() }
     }
 
-    /// Reads the state of the cluster. The error is a sentence for the operator.
-    pub async fn read(&self) -> Result<Reading, String> {
+    /// Reads the state of the cluster.
+    pub async fn read(&self) -> Result<Reading, Failure> {
         let reading = self.explained(self.try_read()).await;
         if reading.is_err() {
             self.disconnect().await;
@@ -54,7 +73,7 @@ impl AdminPort {
     }
 
     /// Reads the sessions, mailboxes and changed settings of a node.
-    pub async fn describe(&self, node_id: &str) -> Result<DescribeNodeResponse, String> {
+    pub async fn describe(&self, node_id: &str) -> Result<DescribeNodeResponse, Failure> {
         let mut description = self.explained(self.try_describe(node_id)).await?;
         if let Some(config) = &mut description.config {
             config.settings.retain(is_changed);
@@ -67,10 +86,18 @@ impl AdminPort {
         self.connection.lock().await.take();
     }
 
-    async fn explained<T>(&self, calls: impl Future<Output = anyhow::Result<T>>) -> Result<T, String> {
+    async fn explained<T>(&self, calls: impl Future<Output = anyhow::Result<T>>) -> Result<T, Failure> {
         let outcome = tokio::time::timeout(TIMEOUT, calls).await.ok();
         let outcome = outcome.with_context(|| format!("no answer within {} seconds", TIMEOUT.as_secs()));
-        outcome.flatten().map_err(|error| with_causes(describe(error, &self.target).as_ref()))
+        outcome.flatten().map_err(|error| {
+            let refusal = match error.downcast_ref().map(Status::code) {
+                Some(Code::Unauthenticated) if self.target.has_token() => Some(Refusal::Token),
+                Some(Code::Unauthenticated) => Some(Refusal::NoToken),
+                Some(Code::PermissionDenied) => Some(Refusal::Role),
+                _ => None,
+            };
+            Failure { reason: with_causes(describe(error, &self.target).as_ref()), refusal }
+        })
     }
 
     async fn connection(&self) -> anyhow::Result<Connection> {
@@ -97,8 +124,7 @@ impl AdminPort {
             Err(status) if status.code() == Code::FailedPrecondition => Vec::new(),
             peers => peers?.into_inner().peers,
         };
-        let (members, metrics, problems) =
-            (members?.into_inner().members, metrics?.into_inner(), problems?.into_inner());
+        let (members, metrics, problems) = (members?.into_inner(), metrics?.into_inner(), problems?.into_inner());
         Ok(Reading { cluster_id, members, metrics, problems, federated })
     }
 

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tokio::sync::{Mutex, Notify, watch};
 
 use super::history::History;
-use super::node::{AdminPort, Reading};
+use super::node::{AdminPort, Failure, Reading, Refusal};
 use super::roster::Roster;
 use waystation_admin::proto::ListProblemsResponse;
 use waystation_domain::clock::Millis;
@@ -32,6 +32,7 @@ struct Overview {
     at_ms: u64,
     /// Why that call failed, if it did.
     away: Option<String>,
+    refusal: Option<Refusal>,
     /// When the node last answered; zero if it never has.
     read_ms: u64,
     cluster_id: String,
@@ -43,9 +44,10 @@ struct Overview {
 }
 
 impl Overview {
-    fn update(&mut self, now: Millis, reading: Result<Reading, String>) {
+    fn update(&mut self, now: Millis, reading: Result<Reading, Failure>) {
         self.at_ms = now.0;
-        self.away = reading.as_ref().err().cloned();
+        self.away = reading.as_ref().err().map(|failure| failure.reason.clone());
+        self.refusal = reading.as_ref().err().and_then(|failure| failure.refusal);
         let Ok(reading) = reading else { return };
         if reading.cluster_id != self.cluster_id {
             // A forwarded port may lead to another cluster now.
@@ -83,7 +85,7 @@ impl Poller {
             }
             let begun = tokio::time::Instant::now();
             let reading = self.port.read().await;
-            let is_large = reading.as_ref().is_ok_and(|reading| reading.members.len() > FEW_NODES);
+            let is_large = reading.as_ref().is_ok_and(|reading| reading.members.members.len() > FEW_NODES);
             self.overview.send_modify(|overview| overview.update(time::now(), reading));
             tokio::time::sleep_until(begun + if is_large { 2 * INTERVAL } else { INTERVAL }).await;
         }
@@ -111,7 +113,7 @@ impl Poller {
         }
         let answer = match self.port.describe(node_id).await {
             Ok(description) => json!(description),
-            Err(error) => json!({ "error": error }),
+            Err(failure) => json!({ "error": failure.reason }),
         };
         descriptions.insert(node_id.to_owned(), (Instant::now(), answer.clone()));
         answer

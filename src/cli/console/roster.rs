@@ -1,5 +1,5 @@
-//! The nodes, databases and federated clusters of the map. The admin port lists live nodes only, so those that vanish are
-//! remembered here for a while.
+//! The nodes, databases and federated clusters of the map. Nodes that vanish are remembered here for a while, unless an
+//! operator dismisses them.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use super::databases::{Database, databases};
 use super::history::SPAN;
 use super::node::Reading;
 use super::series::{CLIENTS, FEDERATION_UP, MAX_STORED_BYTES, is_on_database, label_of, stored_bytes};
-use waystation_admin::proto::{Member, NodeMetrics, Peer, PeerState, Vitals};
+use waystation_admin::proto::{ListMembersResponse, Member, NodeMetrics, Peer, PeerState, Vitals};
 use waystation_domain::clock::Millis;
 use waystation_observe::problems::Kind;
 
@@ -25,7 +25,7 @@ enum State {
     Draining,
     /// The node counts as live, and has not sent its metrics in time.
     Silent,
-    /// The node has vanished while it drained.
+    /// The node has drained and stopped.
     Left,
     /// The node has vanished otherwise, or the cluster misses it.
     Down,
@@ -85,7 +85,8 @@ pub struct Roster {
 impl Roster {
     /// Takes the nodes and clusters of a reading.
     pub fn update(&mut self, now: Millis, reading: &Reading) {
-        let live = reading.members.iter().map(|member| (member.node_id.clone(), live_node(member, reading, now)));
+        let ListMembersResponse { members, drained_nodes, dismissed_nodes } = &reading.members;
+        let live = members.iter().map(|member| (member.node_id.clone(), live_node(member, reading, now)));
         let mut nodes: BTreeMap<_, _> = live.collect();
         for before in &self.nodes {
             if let Some(node) = nodes.get_mut(&before.id) {
@@ -96,8 +97,11 @@ impl Roster {
         let problems = reading.problems.problems.iter();
         let lost = problems.filter(|problem| problem.kind == Kind::NodeLost.name());
         let lost = lost.map(|problem| absent_node(problem.subject.clone(), State::Down, Millis(problem.since_ms)));
-        let vanished = self.nodes.drain(..).filter(|node| now.since(node.last_live) < SPAN).map(|node| {
-            let has_left = matches!(node.state, State::Draining | State::Left);
+        let of_databases = self.databases.iter().flat_map(|database| database.given_up(dismissed_nodes));
+        let dismissed: Vec<_> = dismissed_nodes.iter().chain(of_databases).collect();
+        let is_remembered = |node: &Node| now.since(node.last_live) < SPAN && !dismissed.contains(&&node.id);
+        let vanished = self.nodes.drain(..).filter(is_remembered).map(|node| {
+            let has_left = drained_nodes.contains(&node.id) || matches!(node.state, State::Draining | State::Left);
             absent_node(node.id, if has_left { State::Left } else { State::Down }, node.last_live)
         });
         for node in lost.chain(vanished) {
@@ -182,7 +186,8 @@ mod tests {
         let member = |&(id, draining): &(&str, bool)| Member { node_id: id.to_owned(), draining, ..Member::default() };
         let problem = |id: &&str| Problem { kind: "node_lost".into(), subject: (*id).to_owned(), ..Problem::default() };
         let problems = ListProblemsResponse { problems: lost.iter().map(problem).collect(), ..Default::default() };
-        Reading { members: members.iter().map(member).collect(), problems, ..Reading::default() }
+        let members = ListMembersResponse { members: members.iter().map(member).collect(), ..Default::default() };
+        Reading { members, problems, ..Reading::default() }
     }
 
     fn states(roster: &Roster) -> Vec<(&str, State)> {

@@ -121,14 +121,15 @@ impl DemoCluster {
         Ok(())
     }
 
-    /// Starts a second region of one node, and federates the two.
-    pub async fn add_region(&mut self) -> anyhow::Result<()> {
+    /// Starts a second region of one node, and federates the two. Returns that node's client port and admin port.
+    pub async fn add_region(&mut self) -> anyhow::Result<(SocketAddr, SocketAddr)> {
         let mut settings = settings("demo-us", "us", self.noise_key)?;
         settings.extend(owned(NO_PEERS_OR_CALLS));
         settings.insert("RELAY_FEDERATION_ENABLED", "true".to_owned());
         let remote = self.remote.insert(start(&settings).await?);
         self.nodes.values().try_for_each(|node| federate(node, remote))?;
-        self.nodes.values().take(1).try_for_each(|node| federate(remote, node))
+        self.nodes.values().take(1).try_for_each(|node| federate(remote, node))?;
+        Ok((remote.public, remote.admin))
     }
 
     /// Stops a node as a crash would. Returns false if it was not running.

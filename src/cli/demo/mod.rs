@@ -66,13 +66,14 @@ pub async fn demo(once: bool) -> anyhow::Result<()> {
 
 async fn start(cluster: &mut DemoCluster, number: usize) -> anyhow::Result<Entrance> {
     let entrance = cluster.start(number).await.with_context(|| format!("node {number} did not start"))?;
-    say!("node {number} serves clients on {}", entrance.clients);
+    say!("node {number} serves clients on {}, and `waystation admin --addr {}`", entrance.clients, entrance.admin);
     Ok(entrance)
 }
 
 /// Serves the console, runs the traffic and obeys the keyboard. Returns only with an error.
 async fn stay_up(cluster: &mut DemoCluster, first: &Entrance, second: &Entrance) -> anyhow::Result<()> {
-    cluster.add_region().await.context("the second region did not start")?;
+    let (clients, admin) = cluster.add_region().await.context("the second region did not start")?;
+    say!("a second region serves clients on {clients}, and `waystation admin --addr {admin}`");
     let listener = match TcpListener::bind(console::DEFAULT_ADDRESS).await {
         Ok(listener) => listener,
         Err(_) => TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.context("the console did not start")?,
@@ -80,7 +81,7 @@ async fn stay_up(cluster: &mut DemoCluster, first: &Entrance, second: &Entrance)
     say!("the cluster stays up; point a vault at ws://{}/ws and an agent at", first.clients);
     say!("ws://{}/ws-client, and press Ctrl+C to stop", second.clients);
     say!("\nthe console is at http://{}/\n", listener.local_addr()?);
-    say!("it shows a second region, and a little traffic: vault requests, blobs, libp2p circuits and TURN calls");
+    say!("it shows both regions, and a little traffic: vault requests, blobs, libp2p circuits and TURN calls");
     if !waystation_platform::HAS_TURN_SERVER {
         say!("the calls are left out on this machine, because the built-in TURN server needs Linux");
     }

@@ -296,8 +296,8 @@ impl Dismissals for Handle {
         answered.await.map_err(|_| DismissError::NotJoined)?
     }
 
-    fn is_dismissed(&self, node: &str) -> bool {
-        self.dismissed.borrow().contains(node)
+    fn dismissed(&self) -> Vec<String> {
+        self.dismissed.borrow().iter().map(NodeId::to_string).collect()
     }
 }
 

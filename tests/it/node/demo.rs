@@ -29,6 +29,7 @@ async fn with_once_the_demo_ends_after_one_request() {
     let output = within(LONG_TIMEOUT, "the demo ends", waystation(&["demo", "--once"]).output()).await.unwrap();
     let printed = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success() && printed.contains("a vault on node 1 answered"), "{output:?}");
+    assert_eq!(printed.matches("`waystation admin --addr 127.0.0.1:").count(), 3, "{printed}");
 }
 
 #[tokio::test]

@@ -147,6 +147,16 @@ impl Membership {
         described.collect()
     }
 
+    /// The nodes whose last run has ended with a drain, as long as gossip remembers that run.
+    #[must_use]
+    pub fn drained_nodes(&self) -> Vec<String> {
+        let roster = self.shared.roster.borrow();
+        let mut runs: Vec<_> = roster.absent.keys().chain(roster.live.keys()).collect();
+        runs.sort_by_key(|id| id.generation_id);
+        let last_runs: BTreeMap<_, _> = runs.into_iter().map(|id| (&*id.node_id, id)).collect();
+        last_runs.into_values().filter(|id| roster.drained.contains(*id)).map(|id| id.node_id.to_string()).collect()
+    }
+
     /// The generations of all runs of this node with a store of their own that gossip remembers.
     #[must_use]
     pub fn own_runs(&self) -> Vec<u64> {

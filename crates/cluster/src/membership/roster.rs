@@ -8,7 +8,7 @@ use chitchat::{Chitchat, ChitchatId, NodeState, Serializable};
 use super::detector::{Detector, Verdict};
 use super::probation::{Probation, has_passed};
 use super::problems::had_blobs;
-use crate::node_info::{LEFT, LOAD, VERSION, flag};
+use crate::node_info::{LEFT, LOAD, NodeInfo, VERSION, flag};
 use waystation_domain::clock::Millis;
 use waystation_domain::placement::{KeyHash, weight};
 use waystation_domain::release::Outdated;
@@ -21,6 +21,8 @@ pub struct Roster {
     pub absent: BTreeMap<ChitchatId, Absence>,
     /// For absent nodes with a store of their own: whether it had blobs.
     pub had_blobs: BTreeMap<ChitchatId, bool>,
+    /// The nodes that have left at the end of a drain. A node that fails leaves too, but without one.
+    pub drained: HashSet<ChitchatId>,
     pub probation: Probation,
 }
 
@@ -139,6 +141,9 @@ impl Reader {
                 }
             };
             roster.absent.insert(id.clone(), absence);
+            if absence == Absence::Left && NodeInfo::from_pairs(state.key_values()).is_ok_and(|info| info.draining) {
+                roster.drained.insert(id.clone());
+            }
             roster.had_blobs.extend(had_blobs(state).map(|had_blobs| (id.clone(), had_blobs)));
         }
         (roster, summary)

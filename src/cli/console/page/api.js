@@ -50,6 +50,7 @@
  * @typedef {object} Cluster
  * @property {number} at_ms
  * @property {string | null} away
+ * @property {"no_token" | "token" | "role" | null} refusal
  * @property {number} read_ms
  * @property {string} cluster_id
  * @property {{problems: Problem[], left_out: number}} problems

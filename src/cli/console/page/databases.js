@@ -28,7 +28,7 @@ export function databaseBox(database, troubles, hasSiblings) {
   const isPartial = cut_off.length > 0 && cut_off.length < nodes.length;
   return html(
     "li",
-    { class: "database", "data-tone": tone, title: `Store ${id}` },
+    { class: "database", "data-key": id, "data-tone": tone, title: `Store ${id}` },
     html("header", {}, html("h3", {}, "PostgreSQL"), html("span", { class: "state" }, word)),
     hasSiblings && html("p", { class: "store-id" }, id),
     hasSiblings && html("p", { class: "users" }, `Used by ${format.some(usersOf(database))}`),

@@ -7,7 +7,7 @@ import * as format from "./format.js";
 import { healthOf, troublesAt } from "./health.js";
 import { problemCards } from "./problems.js";
 
-/** @import { Cluster, Description, Session } from "./api.js" */
+/** @import { Cluster, Description, Sender, Session } from "./api.js" */
 /** @import { Trouble } from "./health.js" */
 
 const INTERVAL_MS = 5000;
@@ -22,22 +22,65 @@ let cluster;
 /** @type {Trouble[]} */
 let troubles = [];
 
-byId("close").addEventListener("click", () => dialog.close());
+/** Whether the browser is on its way back from the dialog's entry of its history. */
+let isLeaving = false;
+
+// The open dialog is an entry of the browser's history, so that Back closes it, and it is closed only in that way.
+addEventListener("popstate", () => {
+  isLeaving = false;
+  followHistory();
+});
+byId("close").addEventListener("click", leave);
 // The dialog's children cover it, so a click on the dialog itself is one on its backdrop.
-dialog.addEventListener("click", (event) => event.target === dialog && dialog.close());
+dialog.addEventListener("click", (event) => event.target === dialog && leave());
+dialog.addEventListener("cancel", (event) => {
+  event.preventDefault();
+  leave();
+});
+// A browser may close a dialog without asking.
+dialog.addEventListener("close", () => dialog.open || leave());
+
+function leave() {
+  if (isLeaving || !history.state?.node) return;
+  isLeaving = true;
+  history.back();
+}
 
 /** @param {string} id */
-export async function openDetails(id) {
+export function openDetails(id) {
+  history.pushState({ node: id }, "");
+  followHistory();
+}
+
+/** The notice of an outage goes along, because the dialog would cover it. */
+function followHistory() {
+  const id = history.state?.node;
+  if (id) {
+    byId("details-body").before(byId("away"));
+    follow(id);
+  } else {
+    document.querySelector("main")?.before(byId("away"));
+    dialog.close();
+  }
+}
+
+/** @param {string} id */
+async function follow(id) {
   const own = { id };
   opening = own;
   show(byId("details-title"), id);
   showFacts();
-  showDescription({}, "Asking the node…");
+  show(byId("details-note"), "Asking the node…");
+  showDescription({});
   dialog.showModal();
   while (dialog.open && opening === own) {
     /** @type {Description} */
     const description = await describeNode(id).catch(() => ({ error: "the console is away" }));
-    if (opening === own) showDescription(description, description.error ? `No details: ${description.error}.` : "");
+    if (opening !== own) return;
+    const { error } = description;
+    show(byId("details-note"), error !== undefined && `No current details: ${error}.`);
+    dialog.classList.toggle("outdated", error !== undefined);
+    if (!error) showDescription(description);
     await pause(INTERVAL_MS);
   }
 }
@@ -47,7 +90,10 @@ export async function openDetails(id) {
  * @param {Trouble[]} all
  */
 export function updateDetails(current, all) {
+  const isFirst = cluster === undefined;
   [cluster, troubles] = [current, all];
+  // The page may have been reloaded with the dialog open.
+  if (isFirst && history.state?.node) followHistory();
   if (dialog.open) showFacts();
 }
 
@@ -55,7 +101,7 @@ function showFacts() {
   const { id = "" } = opening ?? {};
   const node = cluster?.nodes.find((node) => node.id === id);
   const own = troublesAt(id, troubles);
-  const { word, tone } = healthOf(node?.state ?? "left", own);
+  const { word, tone } = node ? healthOf(node.state, own) : { word: "not in the cluster", tone: "none" };
   const { usage, vitals, cores } = node ?? {};
   const database = cluster?.databases.find(({ nodes }) => nodes.includes(id));
   const store = cluster && cluster.databases.length > 1 ? `PostgreSQL (${database?.id})` : "PostgreSQL";
@@ -81,12 +127,8 @@ function showFacts() {
   );
 }
 
-/**
- * @param {Description} description
- * @param {string} note
- */
-function showDescription({ sessions, mailboxes, senders, config }, note) {
-  show(byId("details-note"), note !== "" && note);
+/** @param {Description} description */
+function showDescription({ sessions, mailboxes, senders, config }) {
   showTable(
     "sessions",
     "Sessions",
@@ -101,7 +143,7 @@ function showDescription({ sessions, mailboxes, senders, config }, note) {
       mailboxes?.counted_ms &&
         `The store had ${mailboxes.counted.toLocaleString("en")} at ${format.time(mailboxes.counted_ms)}.`,
       mailboxes?.attachments?.count &&
-        `Besides them, ${mailboxes.attachments.count.toLocaleString("en")} attachments took ` +
+        `In addition, ${format.counted(mailboxes.attachments.count, "attachment")} took ` +
           `${format.bytes(mailboxes.attachments.bytes)}.`,
       mailboxes?.error && `The node cannot count: ${mailboxes.error}`,
       !mailboxes?.error && !mailboxes?.counted_ms && "The node is counting.",
@@ -110,7 +152,7 @@ function showDescription({ sessions, mailboxes, senders, config }, note) {
       .join(" "),
     ["Hash", "Blobs", "Size", "Sessions"],
     mailboxes?.mailboxes.map(({ hash, blobs, bytes, sessions }) => [
-      html("code", { class: "hash", title: hash }, hash),
+      html("code", { class: "hash" }, hash),
       blobs.toLocaleString("en"),
       format.bytes(bytes),
       `${sessions}`,
@@ -122,12 +164,7 @@ function showDescription({ sessions, mailboxes, senders, config }, note) {
     "Heaviest senders",
     senders?.failures.map(({ error }) => `The counts are incomplete: ${error}`).join(" ") || "Names are hashed.",
     ["Hash", "Kind", "Stored", "Sent lately"],
-    senders?.senders.concat(senders.addresses).map(({ hash, kind, stored_bytes, sent_bytes, blocked, senders }) => [
-      html("code", { class: "hash", title: hash }, hash),
-      [kind, senders && `${senders} senders`, blocked && "blocked"].filter(Boolean).join(", "),
-      format.bytes(stored_bytes),
-      format.bytes(sent_bytes),
-    ]),
+    senders ? senderRows(senders.senders, senders.addresses) : undefined,
   );
   showTable(
     "settings",
@@ -140,6 +177,21 @@ function showDescription({ sessions, mailboxes, senders, config }, note) {
       origin.replace(` ${name}`, ""),
     ]),
   );
+}
+
+/**
+ * An address that has sent without a key is a sender too. The sum of that address includes it, under the same hash.
+ * @param {Sender[]} single
+ * @param {Sender[]} addresses
+ */
+function senderRows(single, addresses) {
+  const others = single.filter(({ hash }) => addresses.every((address) => address.hash !== hash));
+  return [...others, ...addresses].map(({ hash, kind, stored_bytes, sent_bytes, blocked, senders }) => [
+    html("code", { class: "hash" }, hash),
+    [kind, senders && format.counted(senders, "sender"), blocked && "blocked"].filter(Boolean).join(", "),
+    format.bytes(stored_bytes),
+    format.bytes(sent_bytes),
+  ]);
 }
 
 /** @param {Session} session */
@@ -159,13 +211,17 @@ function sessionRow({ id, name, since_ms, queued_bytes, polling, proven, sealed,
  * @param {string} title
  * @param {string} note
  * @param {string[]} headings
- * @param {(Node | string)[][] | undefined} rows Nothing is shown while they are not known.
+ * @param {(Node | string)[][] | undefined} rows Each begins with its key. Nothing is shown while they are not known.
  * @param {string} empty The text in place of a table without rows.
  */
 function showTable(id, title, note, headings, rows, empty = "None.") {
   if (!rows) return show(byId(id));
   const head = html("thead", {}, html("tr", {}, ...headings.map((heading) => html("th", { scope: "col" }, heading))));
-  const body = html("tbody", {}, ...rows.map((cells) => html("tr", {}, ...cells.map((cell) => html("td", {}, cell)))));
+  const row = (/** @type {(Node | string)[]} */ cells) => {
+    const data = cells.map((cell) => html("td", {}, cell));
+    return html("tr", { "data-key": data[0].textContent ?? "" }, ...data);
+  };
+  const body = html("tbody", {}, ...rows.map(row));
   show(
     byId(id),
     html("header", {}, html("h3", {}, title), html("p", {}, note)),

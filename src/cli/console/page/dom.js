@@ -37,21 +37,50 @@ export function byId(id) {
 }
 
 /**
- * Gives `parent` these children. Those that are equal to the present ones stay, so that selected text stays selected.
+ * Gives `parent` these children. A present child of the same sort stays and is brought up to date, so that selected
+ * text stays selected and an open entry stays open. Children that change their order need an attribute `data-key`.
  * @param {Element} parent
  * @param {Child[]} children
  */
 export function show(parent, ...children) {
+  const spare = [...parent.childNodes];
   const wanted = children
     .filter((child) => child !== false)
-    .map((child) => (child instanceof Node ? child : new Text(child)));
-  const present = [...parent.childNodes];
+    .map((child) => (child instanceof Node ? child : new Text(child)))
+    .map((child) => {
+      const index = spare.findIndex((old) => sortOf(old) === sortOf(child));
+      return index < 0 ? child : updated(spare.splice(index, 1)[0], child);
+    });
+  spare.forEach((old) => old.remove());
   wanted.forEach((child, index) => {
-    const old = present.at(index);
-    if (!old) parent.append(child);
-    else if (!old.isEqualNode(child)) old.replaceWith(child);
+    if (parent.childNodes[index] === child) return;
+    // Moving a node ends a selection in it, so its neighbours move instead.
+    const isSelected = child.parentNode === parent && getSelection()?.containsNode(child, true);
+    if (!isSelected) parent.insertBefore(child, parent.childNodes[index] ?? null);
+    while (parent.childNodes[index] !== child) parent.append(parent.childNodes[index]);
   });
-  present.slice(wanted.length).forEach((old) => old.remove());
+}
+
+/** @param {Node} node */
+function sortOf(node) {
+  const marks = node instanceof Element ? [node.getAttribute("class"), node.getAttribute("data-key")] : [];
+  return [node.nodeName, ...marks].join();
+}
+
+/**
+ * Makes `old` equal to `model`, except that the reader decides whether it is open.
+ * @param {Node} old
+ * @param {Node} model
+ */
+function updated(old, model) {
+  if (old.isEqualNode(model)) return old;
+  if (!(old instanceof Element && model instanceof Element)) return Object.assign(old, { nodeValue: model.nodeValue });
+  for (const name of old.getAttributeNames()) {
+    if (name !== "open" && !model.hasAttribute(name)) old.removeAttribute(name);
+  }
+  for (const { name, value } of model.attributes) old.setAttribute(name, value);
+  show(old, ...model.childNodes);
+  return old;
 }
 
 /**

@@ -2,6 +2,7 @@
 
 import { entry, html } from "./dom.js";
 import * as format from "./format.js";
+import { words } from "./health.js";
 
 /** @import { Federated } from "./api.js" */
 
@@ -32,7 +33,7 @@ export function federatedBox({
   );
   return html(
     "li",
-    { "data-tone": tone, "data-state": state },
+    { "data-key": url, "data-tone": tone, "data-state": state },
     html("span", { class: "connector" }, links > 0 ? `${links_up} of ${links} up` : state),
     html(
       "div",
@@ -44,9 +45,9 @@ export function federatedBox({
       facts,
       remarks(
         "problem",
-        problems.map(({ kind, detail }) => [kind, detail]),
+        problems.map(({ kind, detail }) => [words(kind), detail]),
       ),
-      problems_left_out > 0 && html("p", { class: "note" }, `and ${problems_left_out} more problems`),
+      problems_left_out > 0 && html("p", { class: "note" }, `and ${format.counted(problems_left_out, "more problem")}`),
       remarks(
         "warning",
         warnings.map((warning) => [warning.split(/[,:]/)[0], warning]),
@@ -57,11 +58,13 @@ export function federatedBox({
 }
 
 /**
- * The box is narrow, so each remark has a short label, and its sentence as a tooltip.
+ * The box is narrow, so each remark has a short label, which opens to its sentence.
  * @param {string} kind
  * @param {string[][]} entries Labels with their sentences.
  */
 function remarks(kind, entries) {
-  const lines = entries.map(([label, title]) => html("p", { title }, label));
-  return lines.length > 0 && html("div", { class: "remarks", "data-kind": kind }, ...lines);
+  const lines = entries.map(([label, sentence]) => {
+    return html("details", { "data-key": label }, html("summary", {}, label), html("p", {}, sentence));
+  });
+  return lines.length > 0 && html("div", { class: "remarks", "data-key": kind, "data-kind": kind }, ...lines);
 }

@@ -1,10 +1,10 @@
 // Decides what is wrong with the cluster, and which nodes each problem concerns. The list of problems, the map and the
 // panel of a node all take it from here, so they cannot disagree.
 
-/** @import { Cluster, ClusterNode, Problem } from "./api.js" */
+/** @import { Cluster, ClusterNode, Federated, Problem } from "./api.js" */
 
 /**
- * A problem with the nodes that have it. Those are not always the nodes that report it.
+ * A problem with the nodes that have it. Those are not always the nodes that report it, and may be none.
  * @typedef {Problem & {title: string, tone: "warn" | "bad", concerns: string[]}} Trouble
  */
 
@@ -43,7 +43,7 @@ const UNEXPLAINED = {
   down: {
     kind: "node_down",
     tone: "bad",
-    detail: "the node has vanished, and the console has seen no drain",
+    detail: "the node has vanished without a drain",
     advice: "Read its log, and start it again. If it was stopped on purpose, this entry ends after five minutes.",
   },
   unready: {
@@ -65,8 +65,8 @@ const UNEXPLAINED = {
  * @param {Cluster} cluster
  * @returns {Trouble[]}
  */
-export function troublesOf({ problems: list, nodes }) {
-  const reported = list.problems.map(trouble);
+export function troublesOf({ problems: list, nodes, federated }) {
+  const reported = list.problems.map((problem) => trouble(problem, federated));
   const unexplained = nodes.flatMap(({ id, state }) => {
     const entry = UNEXPLAINED[state];
     if (!entry || troublesAt(id, reported).some(({ tone }) => tone === "bad")) return [];
@@ -78,21 +78,33 @@ export function troublesOf({ problems: list, nodes }) {
 
 /**
  * @param {Problem} problem
+ * @param {Federated[]} federated
  * @returns {Trouble}
  */
-function trouble(problem) {
+function trouble(problem, federated) {
   const { kind, subject, node_ids } = problem;
   const others = kind === "link_down" ? [subject] : [];
+  const nodes = ABOUT_SUBJECT.includes(kind) ? [subject] : [...node_ids, ...others];
   return {
     ...problem,
     title: kind === "service_failing" && subject ? `Failing: ${subject}` : words(kind),
     tone: WARNINGS.includes(kind) ? "warn" : "bad",
-    concerns: ABOUT_SUBJECT.includes(kind) ? [subject] : [...node_ids, ...others],
+    concerns: isBetweenRegions(problem, federated) ? [] : nodes,
   };
 }
 
-/** @param {string} kind */
-function words(kind) {
+/**
+ * Whether a problem says nothing about the nodes that report it. A broken link does if other nodes have theirs.
+ * @param {Problem} problem
+ * @param {Federated[]} federated
+ */
+function isBetweenRegions({ kind, subject }, federated) {
+  if (kind === "federation_down") return !federated.some(({ url, links_up }) => url === subject && links_up > 0);
+  return kind.startsWith("federation_") && WARNINGS.includes(kind);
+}
+
+/** @param {string} kind The name of a problem. */
+export function words(kind) {
   return kind.charAt(0).toUpperCase() + kind.slice(1).replaceAll("_", " ");
 }
 

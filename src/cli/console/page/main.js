@@ -14,6 +14,12 @@ import { rowsOf, showProblems } from "./problems.js";
 
 const RETRY_MS = 1000;
 
+const REFUSALS = {
+  no_token: "The node asks for a token.",
+  token: "The node has refused the token.",
+  role: "The node has refused the token or the certificate.",
+};
+
 /**
  * @param {Cluster} cluster
  * @param {Trouble[]} troubles
@@ -66,20 +72,31 @@ function showCluster(cluster, points) {
 }
 
 /**
+ * Tells a node that is away from one that the console may have been given wrong options for.
+ * @param {Cluster} cluster
+ */
+function outageOf({ away: why, refusal, read_ms }) {
+  if (why === null) return null;
+  if (refusal) return { what: REFUSALS[refusal], next: "Give the console credentials that the node accepts.", why };
+  if (read_ms === 0) return { what: "The console cannot connect to the node.", next: "It keeps trying.", why };
+  return { what: "The node is away.", why };
+}
+
+/**
  * Says why the page is not current, or that it is.
- * @param {{what: string, why: string} | null} outage
+ * @param {{what: string, next?: string, why: string} | null} outage
  * @param {number} readMs When the node last answered; zero if it never has.
  */
 function showStatus(outage, readMs) {
   document.body.classList.toggle("stale", outage !== null);
-  show(byId("status"), outage ? "Reconnecting" : "Live");
+  show(byId("status"), outage ? (outage.next ? "Not connected" : "Reconnecting") : "Live");
   byId("status").dataset.tone = outage ? "bad" : "none";
   byId("away").hidden = !outage;
   if (!outage) return;
-  const shown = readMs > 0 ? ` Until then it shows the state of ${format.time(readMs)}.` : "";
+  const shown = readMs > 0 ? ` Until then you see the state of ${format.time(readMs)}.` : "";
   show(
     byId("away"),
-    html("p", {}, html("b", {}, outage.what), ` This page comes back by itself.${shown}`),
+    html("p", {}, html("b", {}, outage.what), ` ${outage.next ?? "This page comes back by itself."}${shown}`),
     html("p", { class: "reason" }, outage.why),
   );
 }
@@ -103,7 +120,7 @@ async function follow() {
       last = cluster;
       showCluster(cluster, points);
     }
-    showStatus(cluster.away === null ? null : { what: "The node is away.", why: cluster.away }, last?.read_ms ?? 0);
+    showStatus(outageOf(cluster), last?.read_ms ?? 0);
   }
 }
 

@@ -53,10 +53,11 @@ function fillRow(row, troubles) {
   const nodes = [...new Set(troubles.flatMap(({ concerns }) => concerns))].sort(format.byName);
   const others = new Set(troubles.map((one) => one.detail)).size - 1;
   const since = Math.min(...troubles.map(({ since_ms }) => since_ms));
+  const where = nodes.length > 2 ? format.counted(nodes.length, "node") : nodes.join("\n") || "Between regions";
   show(
     row.children[0],
     html("h3", {}, title),
-    html("span", { class: "where" }, nodes.length > 2 ? format.counted(nodes.length, "node") : nodes.join("\n")),
+    html("span", { class: "where" }, where),
     html("span", { class: "detail" }, others > 0 && html("b", {}, `1 of ${others + 1}: `), detail),
     html("span", { class: "note" }, since > 0 && `for ${format.duration(Date.now() - since)}`),
     whatToDo(advice),
@@ -71,7 +72,7 @@ function fillRow(row, troubles) {
 export function problemCards(own) {
   return rowsOf(own).map((troubles) => {
     const [{ kind, tone, title }] = troubles;
-    const attributes = { class: "problem", "data-kind": kind, "data-tone": tone };
+    const attributes = { class: "problem", "data-key": title, "data-kind": kind, "data-tone": tone };
     return html("article", attributes, html("h3", {}, title), ...explanation(troubles));
   });
 }
