@@ -333,7 +333,8 @@ export class Client {
     this.#scheduler.pause();
     this.#push.pause(error);
     // The ping leaves the stopped uploads time to ask for their withdrawal.
-    await within(CLOSE_STEP_MS, Promise.resolve(this.#connection?.ping()).then(() => this.#releases.flushed()));
+    const flushed = () => Promise.all([this.#releases.flushed(), this.#outbox.saved()]);
+    await within(CLOSE_STEP_MS, Promise.resolve(this.#connection?.ping()).then(flushed));
     this.#dialer.stop(error);
     this.#outbox.close(error);
     this.#attachments.close(error);

@@ -38,6 +38,11 @@ export interface Options {
   stallTimeoutMs?: number;
   /** Gets each send that an earlier client left in the store. By default only failures are reported. */
   onRestored?: (send: PendingSend) => unknown;
+  /**
+   * Gets the outcome of each copy of each send, also of a restored one. The send stays in the store until the handler
+   * has resolved, so an outcome that it could not save comes again.
+   */
+  onSettled?: (outcome: Settled) => unknown;
   /** Gets each new state. By default the causes of reconnects are reported as errors. */
   onState?: (state: State) => unknown;
   /** Gets the errors that belong to no call. The default is `console.warn`. */
@@ -205,6 +210,14 @@ export interface Sent {
   readonly id: string;
   /** The node that stored the message, or its last chunk. */
   readonly url: string;
+}
+
+/** The outcome of a message for one recipient. */
+export interface Settled {
+  readonly id: string;
+  readonly to: string;
+  /** The reason why the copy has failed. Without one, the relay has stored it. */
+  readonly error?: WaystationError;
 }
 
 /** The result of `seal`: the parts of an HTTP post. */

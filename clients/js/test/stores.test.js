@@ -50,6 +50,44 @@ for (const [name, open] of Object.entries(OPENERS)) {
   });
 }
 
+test("an outcome that the application has not saved comes again, and its message does not", async (t) => {
+  const node = await startNode(t);
+  const [bob, carol] = [startUser(t, node), startUser(t, node)];
+  const options = { identity: Identity.generate(), store: memoryStore() };
+  const onSettled = ({ to }) => to === carol.id && Promise.reject(new Error("the page is being unloaded"));
+  const first = startUser(t, node, { ...options, onSettled });
+  const [, lost] = await first.sendToMany([bob.id, carol.id], "0");
+  const controller = new AbortController();
+  const aborted = first.send(carol.id, "never", { signal: controller.signal, onProgress: () => controller.abort() });
+  await assert.rejects(aborted, { reason: "aborted" });
+  await first.close();
+  assert.deepEqual(first.errors, ["handler_failed", "handler_failed"]);
+
+  const outcomes = [];
+  const second = startUser(t, node, { ...options, onSettled: (outcome) => outcomes.push(outcome) });
+  const last = await second.send(carol.id, "1");
+  await until(() => carol.messages.at(-1)?.id === last.id);
+  await second.close();
+  const stored = (id) => ({ id, to: carol.id, error: undefined });
+  assert.deepEqual(outcomes.filter(({ to }) => to === carol.id), [stored(lost.id), stored(last.id)]);
+  assert.deepEqual(carol.messages.map((message) => message.text()).filter((text) => text !== "never"), numbers(2));
+  assert.deepEqual(await options.store.list(`${options.identity.id}.outbox`), []);
+});
+
+test("a send that has expired stays in the store until the application has saved that", async (t) => {
+  const [dead, options] = [await startDead(t), { identity: Identity.generate(), store: memoryStore() }];
+  await leaveSends(t, options, Identity.generate().id, ["0"], { lifetimeMs: 3_600_000 });
+  const now = Date.now;
+  t.mock.method(Date, "now", () => now() + 3_600_000);
+  const saved = await new Promise((resolve) => {
+    startUser(t, dead, { ...options, onSettled: ({ error }) => new Promise((save) => resolve({ error, save })) });
+  });
+  const count = async () => (await options.store.list(`${options.identity.id}.outbox`)).length;
+  assert.deepEqual([saved.error.reason, await count()], ["expired", 1]);
+  saved.save();
+  await until(async () => (await count()) === 0);
+});
+
 test("two clients on a store with a lock send and handle each message once between them", async (t) => {
   const [node, handled] = [await startNode(t), []];
   let holder = Promise.resolve();

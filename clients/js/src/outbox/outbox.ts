@@ -25,6 +25,7 @@ export class Outbox {
   readonly #numberings: Record<"lasting" | "expiring" | "receipts", Numbering>;
   /** The last preparation for each recipient. The next one waits for it, because a cipher may have state. */
   readonly #preparing = new Map<string, Promise<void>>();
+  readonly #finishing = new Set<Promise<void>>();
   readonly #context: SendContext;
   /** The sends that have ended while the store is being read, and that the result may still have. */
   #ended?: Set<string>;
@@ -41,7 +42,12 @@ export class Outbox {
   ) {
     const lasting = new Numbering(Boolean(options.onReceipt));
     this.#numberings = { lasting, expiring: new Numbering(), receipts: new Numbering() };
-    this.#context = { scheduler, records, report, pointerFailed, released: this.#released.bind(this) };
+    const finishing = (work: Promise<void>): void => {
+      this.#finishing.add(work);
+      void work.finally(() => this.#finishing.delete(work));
+    };
+    const released = this.#released.bind(this);
+    this.#context = { scheduler, records, report, onSettled: options.onSettled, finishing, pointerFailed, released };
   }
 
   get pending(): PendingSend[] {
@@ -117,9 +123,9 @@ export class Outbox {
     }
   }
 
-  /** Resolves when all sends so far are in the store, or have failed. */
+  /** Resolves when all sends so far are in the store or have failed, and those that have ended are out of it. */
   async saved(): Promise<void> {
-    await Promise.all(this.#preparing.values());
+    await Promise.all([...this.#preparing.values(), ...this.#finishing]);
   }
 
   /** Rejects all sends, and leaves them in the store for the next client. */
@@ -176,7 +182,8 @@ export class Outbox {
     for (const pending of saved.terms.isReceipt ? [] : send.pending) {
       notify(this.options.onRestored, pending, this.report);
       pending.result.catch((error: WaystationError) => {
-        if (!this.options.onRestored && !this.#isClosed && error.reason !== "expired") this.report(error);
+        const isHeard = this.options.onRestored ?? this.options.onSettled;
+        if (!isHeard && !this.#isClosed && error.reason !== "expired") this.report(error);
       });
     }
     return send;

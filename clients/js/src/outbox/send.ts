@@ -8,7 +8,7 @@ import { notify, type Report, WaystationError } from "../errors.js";
 import { messageId } from "../numbering.js";
 import type { Records } from "../stores/records.js";
 import { DAY_MS, deferred, type Deferred, type Timer } from "../time.js";
-import type { Cipher, CopyOutcome, PendingSend, SendOptions, Sent } from "../types.js";
+import type { Cipher, CopyOutcome, Options, PendingSend, SendOptions, Sent } from "../types.js";
 import { type Address, save, type SavedSend } from "./saved.js";
 import type { Scheduler } from "./scheduler.js";
 import { type Outgoing, type Terms, Transfer } from "./transfer.js";
@@ -20,6 +20,9 @@ export interface SendContext {
   scheduler: Scheduler;
   records: Records;
   report: Report;
+  onSettled: Options["onSettled"];
+  /** Is given the work that follows an outcome, for which a closing client waits. */
+  finishing(work: Promise<void>): void;
   /** Is called for each copy that leaves the outbox. */
   released(send: Send, bytes: number): void;
   /** Is called for each copy of a pointer that no client will send any more. */
@@ -43,10 +46,13 @@ export class Send implements Outgoing {
   readonly #order: number;
   readonly #size: number;
   readonly #copies = new Set<Copy>();
+  /** The copies that have left the outbox, and stay in the record until `onSettled` has taken their outcome. */
+  readonly #unreported = new Set<Transfer>();
   readonly #signal?: AbortSignal;
   #timer?: Timer;
   #progress = -1;
   #savedCopies: number;
+  #hasFailed = false;
 
   constructor(saved: SavedSend, private readonly options: SendOptions, private readonly context: SendContext) {
     ({ key: this.key, terms: this.terms, data: this.data, order: this.#order } = saved);
@@ -137,7 +143,10 @@ export class Send implements Outgoing {
 
   async #stored(copy: Copy, url: string): Promise<void> {
     if (!this.#remove(copy)) return;
-    await this.#updateRecord();
+    const finished = this.#finish(copy);
+    this.context.finishing(finished);
+    // A script may exit once it has the result, and must not send again. But `onSettled` may be waiting for the result.
+    if (!this.context.onSettled) await finished;
     copy.result.resolve({ id: copy.id, url });
     decide(copy, { status: "stored" });
   }
@@ -146,8 +155,26 @@ export class Send implements Outgoing {
     if (!this.#remove(copy)) return;
     this.context.scheduler.cancel(copy.transfer);
     if (this.terms.isPointer) this.context.pointerFailed(this.data, copy.transfer.to);
-    void this.#updateRecord(true);
+    this.#hasFailed = true;
     reject(copy, error);
+    this.context.finishing(this.#finish(copy, error));
+  }
+
+  /** If the program ends before the application has the outcome, the next client sends the copy again to learn it. */
+  async #finish({ id, transfer }: Copy, error?: WaystationError): Promise<void> {
+    const { onSettled, report } = this.context;
+    if (onSettled && !this.terms.isReceipt) {
+      if (this.isReady && error?.reason !== "aborted") this.#unreported.add(transfer);
+      else await this.#updateRecord();
+      try {
+        // The handler must not run inside the scheduler, which it may call.
+        await Promise.resolve({ id, to: transfer.to, error }).then(onSettled);
+      } catch (cause) {
+        return report(new WaystationError("handler_failed", undefined, cause));
+      }
+      if (!this.#unreported.delete(transfer) || this.#unreported.size > 0) return;
+    }
+    await this.#updateRecord();
   }
 
   readonly #abort = (): void => this.fail(new WaystationError("aborted", undefined, this.#signal?.reason));
@@ -165,21 +192,25 @@ export class Send implements Outgoing {
 
   #save(): Promise<void> {
     const { key, terms, data } = this;
-    this.#savedCopies = this.#copies.size;
-    return save(this.context.records, { key, terms, data, order: this.#order, addresses: [...this.transfers] });
+    const addresses = [...this.#unreported, ...this.transfers];
+    this.#savedCopies = addresses.length;
+    this.#hasFailed = false;
+    return save(this.context.records, { key, terms, data, order: this.#order, addresses });
   }
 
   /**
    * A stored copy that the record still lists only costs a duplicate after a restart. So the record, which has the
    * contents too, is rewritten only if a copy must not be resumed, or if the others may wait for long.
    */
-  async #updateRecord(hasFailed = false): Promise<void> {
+  async #updateRecord(): Promise<void> {
     const { records, scheduler, report } = this.context;
-    if (this.#copies.size === 0) return records.delete(this.key);
+    const kept = (): number => this.#copies.size + this.#unreported.size;
+    if (kept() === 0) return records.delete(this.key);
     // The other answers to the same frame are handled first.
     await Promise.resolve();
-    if (this.#copies.size === 0 || this.#copies.size === this.#savedCopies) return;
-    if (hasFailed || [...this.transfers].every(({ to }) => scheduler.blockedBy(to))) await this.#save().catch(report);
+    if (kept() === 0 || kept() === this.#savedCopies) return;
+    const mayWait = [...this.transfers].every(({ to }) => scheduler.blockedBy(to));
+    if (this.#hasFailed || mayWait) await this.#save().catch(report);
   }
 
   #watchClock(): void {
