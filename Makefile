@@ -129,7 +129,7 @@ test-all: ## also run those that are slow, or need PostgreSQL, other programs or
 client: client-node client-browsers ## test the JavaScript library in both of the following ways
 
 client-node: library $(addsuffix /node_modules/.package-lock.json,examples tests/interop) ## test it in Node
-	$(WITH_LATEST) cd clients/js && npm test --ignore-scripts -- test/examples/failures.js test/libp2p/transport.js
+	$(WITH_LATEST) cd clients/js && npm test --ignore-scripts -- test/examples/*.js test/libp2p/transport.js
 
 client-browsers: ## test it in browsers and on other platforms (CLIENT_OPTIONS)
 	$(PYTEST) tests/client -n 3 $(CLIENT_OPTIONS)

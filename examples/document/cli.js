@@ -1,16 +1,17 @@
 // One visit to a shared list: it fetches the others' edits, adds an item, and prints the list.
-// The key file is that of mailbox/cli.js, and the document is saved beside it.
+// The key file is that of mailbox/cli.js, and the lists are saved beside it.
 
 import { existsSync, readFileSync, renameSync, writeFileSync } from 'node:fs'
 import { Identity } from 'waystation-client'
+import { fileStore } from 'waystation-client/node'
 import * as Y from 'yjs'
 import { share } from './provider.js'
 
-const [keyFile, relay, devices, item] = process.argv.slice(2)
-if (!devices) throw new Error('usage: cli.js KEY_FILE RELAY ID,ID,… [ITEM]')
+const [keyFile, relay, name, members, item] = process.argv.slice(2)
+if (!members) throw new Error('usage: cli.js KEY_FILE RELAY LIST ID,ID,… [ITEM]')
 const identity = Identity.fromSecret(readFileSync(keyFile))
 
-const [doc, file] = [new Y.Doc(), `${keyFile}.yjs`]
+const [doc, file] = [new Y.Doc({ guid: name }), `${keyFile}.${encodeURIComponent(name)}.yjs`]
 if (existsSync(file)) Y.applyUpdate(doc, readFileSync(file))
 
 function save () {
@@ -18,13 +19,9 @@ function save () {
   renameSync(`${file}~`, file)
 }
 
-const client = share(doc, devices.split(','), { urls: relay, identity, token: process.env.TOKEN }, save)
-await client.caughtUp()
+const options = { urls: relay, identity, token: process.env.TOKEN, store: fileStore(`${keyFile}.store`) }
+const sharing = share(doc, members.split(','), options, save)
+await sharing.caughtUp()
 if (item) doc.getArray('list').push([item])
 console.log(JSON.stringify(doc.getArray('list')))
-
-// Whatever is not stored in time is sent on the next visit.
-const timeout = setTimeout(() => client.close(), 30_000)
-await Promise.allSettled(client.outbox.map(({ result }) => result))
-clearTimeout(timeout)
-await client.close()
+await sharing.close()

@@ -63,7 +63,8 @@ export async function join (former, { publicPackage, privatePackage }, { welcome
   const group = await mls.joinGroup(message.welcome, publicPackage, privatePackage, mls.emptyPskIndex, suite,
     forJoining(ratchetTree), undefined, checking(isListed))
   const historicalReceiverData = former ? addHistoricalReceiverData(former)[0] : new Map()
-  return { ...group, ratchetTree, historicalReceiverData }
+  // ts-mls prefers a tree inside the welcome, so the one that it has verified may not be the log's. The copy is plain.
+  return { ...group, ratchetTree: [...group.ratchetTree], historicalReceiverData }
 }
 
 /** @param {string} id @param {string} [keyPackage] @returns {mls.Proposal} */

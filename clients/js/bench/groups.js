@@ -85,7 +85,7 @@ test("six devices stay within half a second of three typists at five characters 
   const [nodes, delays, typedAt] = [await startCluster(t), [], new Map()];
   const devices = numbers(6).map((number) => deviceOf(`user ${number % 3}`));
   const docs = await Promise.all(devices.map(async (device, number) => {
-    const [doc, { url }, seen] = [new Y.Doc(), await startLine(t, nodes[number % 2]), new Map()];
+    const [doc, { url }, seen] = [new Y.Doc({ guid: "text" }), await startLine(t, nodes[number % 2]), new Map()];
     const options = { ...device, urls: url, onState() {} };
     const client = share(doc, devices.map(({ identity }) => identity.id), options, () => {});
     t.after(() => client.close());

@@ -15,7 +15,7 @@ const PAGES = { guide: "../../docs/applications.md", reference: "README.md" };
 const GIVEN = `
   import type * as library from "waystation-client";
   declare global {
-    const { connect, indexedDbStore }: typeof library;
+    const { connect, Identity, indexedDbStore }: typeof library;
     const client: library.Client, identity: library.Identity, token: library.TokenSource;
     const urls: string[], ids: string[], deviceIds: string[], handle: string, recipientId: string;
     const file: File, fileHandle: FileSystemFileHandle, button: HTMLButtonElement;
@@ -23,6 +23,10 @@ const GIVEN = `
     function saveHandle(handle: string): Promise<void>;
     function markAsSent(id: string): void;
     function markAsFailed(id: string, error: unknown): void;
+    const recoverySecret: string, exportHistory: () => string, mergeAndSave: (bytes: Uint8Array) => void;
+    let lastCopy: string | undefined;
+    function leaveCopy(options: library.Options, history: Blob, previous?: string): Promise<string>;
+    function restore(options: library.Options, save: typeof mergeAndSave): Promise<library.CaughtUp>;
     function loadIdentity(): Promise<library.Identity>;
     function registerWithDistributor(key: string): Promise<Record<"endpoint" | "p256dh" | "auth", string>>;
     interface WindowEventMap { push: Event & { waitUntil(work: Promise<unknown>): void } }
