@@ -40,7 +40,19 @@ function addDevice(user, device) {
  * @param {import("node:http").IncomingMessage} request
  */
 function authenticate(request) {
-  return users.find(({ name }) => request.url?.startsWith(`/${name.toLowerCase()}/`));
+  return users.find((user) => request.url?.startsWith(homeOf(user)));
+}
+
+/** @param {User} user */
+function homeOf({ name }) {
+  return `/${name.toLowerCase()}/`;
+}
+
+/** It stands in for the page on which a user logs in. */
+function startPage() {
+  const links = users.map((user) => `<li><a href="${homeOf(user)}">${user.name}</a>`).join("");
+  const head = '<!doctype html><meta name="viewport" content="width=device-width"><title>Waystation Chat</title>';
+  return { type: "text/html", body: `${head}<h1>Who are you?</h1><ul>${links}</ul>` };
 }
 
 /** Tokens can be short-lived, because the library asks for the next one in time. @param {User} user */
@@ -81,11 +93,16 @@ const refusal = (status, body) => ({ status, type: "text/plain", body });
 
 /**
  * @param {import("node:http").IncomingMessage} request
- * @returns {Promise<{ status?: number, type: string, body: string }>}
+ * @returns {Promise<{ status?: number, type: string, body: string, headers?: object }>}
  */
 async function answer(request) {
   // Another site could point its own name at 127.0.0.1, and would then be allowed to read tokens.
-  const user = request.headers.host === host && authenticate(request);
+  const isOwnHost = request.headers.host === host;
+  if (isOwnHost && request.url === "/") return startPage();
+  // The page's links are relative, so its address needs the last slash.
+  const home = users.map(homeOf).find((home) => home === `${request.url}/`);
+  if (isOwnHost && home) return { ...refusal(308, `Open ${home}`), headers: { Location: home } };
+  const user = isOwnHost && authenticate(request);
   if (!user) return refusal(403, `Open http://${host}/alice/, /bob/ or /carol/`);
 
   const { pathname, searchParams } = new URL(`http://${host}${request.url}`);
@@ -103,8 +120,9 @@ async function answer(request) {
 }
 
 const server = createServer(async (request, response) => {
-  const { status = 200, type, body } = await answer(request);
+  const { status = 200, type, body, headers } = await answer(request);
   response.writeHead(status, {
+    ...headers,
     "Content-Type": `${type}; charset=utf-8`,
     "Cache-Control": "no-store",
     "Content-Security-Policy":
@@ -123,5 +141,6 @@ The chat runs. Open each user in a window. Another browser, or a private window,
 
 For a notification, click Bob's bell, close his window, and write as Alice.
 Firefox calls through loopback only if media.peerconnection.ice.loopback is true in about:config.
+The lists of devices are in ${DEVICES_FILE}. Delete that file to start afresh.
 Ctrl+C stops everything.`);
 });

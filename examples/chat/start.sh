@@ -56,5 +56,7 @@ done
 echo "Two nodes run at $one and $two. Their logs are in $data."
 [ "$(uname)" = Linux ] || echo "Calls will fail on this machine, because the built-in TURN server needs Linux."
 
-PORT=$port RELAY_URLS=$one,$two DEVICES_FILE=$data/devices.json node "$(dirname "$0")/server.js" &
+# Browsers remember the lists of devices for each port, and warn of any change, so the lists outlive this script.
+here=$(dirname "$0")
+PORT=$port RELAY_URLS=$one,$two DEVICES_FILE=$here/devices-$port.json node "$here/server.js" &
 wait $! || fail "the server has ended"

@@ -122,6 +122,7 @@ def test_the_chat_listens_on_loopback_only_and_its_nodes_and_server_refuse_what_
     assert _status(PORT, "PUT", f"/dave/session?device={device}") == 403, "an unknown user"
     assert _status(PORT, "PUT", "/alice/session?device=ab") == 400, "a malformed id"
     assert _status(PORT, "GET", f"/alice/session?device={device}") == 404, "a link adds a device"
+    assert _status(PORT, "GET", "/", host="other.example") == 403, "the start page of another host"
     assert _status(PORT, "GET", "/alice/server.js") == 404, "a file that is not public"
 
 
@@ -138,7 +139,7 @@ class TestInChromium:
         chat.alice.locator("#photo").evaluate(conversation.PICK_PHOTO)
         expect(chat.bob.locator(".received img")).to_have_js_property("naturalWidth", 1600)
         chat.alice.set_input_files("#photo", __file__)
-        expect(chat.alice.get_by_role("alert")).to_contain_text("could not be decoded")
+        expect(chat.alice.locator("#error")).to_contain_text("could not be decoded")
 
     def test_the_page_downloads_a_video_of_which_its_worker_has_told(self, chat):
         chat.close_bob()

@@ -1,6 +1,6 @@
 // This device's key, and the requests to the application's server. The page and the service worker share them.
 
-import { createStore, get, update } from "idb-keyval";
+import { createStore, get, set, update } from "idb-keyval";
 import { Identity, indexedDbStore } from "waystation-client";
 
 /** The user's path, such as `/alice/`. It keeps users apart when one browser plays several. */
@@ -21,14 +21,23 @@ interface Session {
   token: string;
 }
 
+export async function loadIdentity(): Promise<Identity> {
+  await update<string>("secret", (secret) => secret ?? Identity.generate().exportSecret(), keys);
+  return Identity.fromSecret((await get<string>("secret", keys))!);
+}
+
+/** The user's name at the last sign-in, with which a page shows its history while the server is away. */
+export function savedName(): Promise<string | undefined> {
+  return get<string>("name", keys);
+}
+
 /** Returns the user's name, and the options that `connect` and `fetchWaiting` have in common. */
 export async function signIn() {
-  await update<string>("secret", (secret) => secret ?? Identity.generate().exportSecret(), keys);
-  const identity = Identity.fromSecret((await get<string>("secret", keys))!);
-
+  const identity = await loadIdentity();
   const openSession = () => request<Session>("PUT", `session?device=${identity.id}`);
   const token = async () => (await openSession()).token;
   const { name, urls } = await openSession();
+  await set("name", name, keys);
   return { name, options: { urls, identity, token, store: indexedDbStore(`${HOME}mailbox`) } };
 }
 

@@ -10,6 +10,8 @@ import * as history from "./history";
 export const GROUP = "Everyone";
 
 const store = createStore(`${HOME}directory`, "directory");
+/** The store's other keys are the names of users, which are never empty. */
+const LAST_USERS = "";
 
 export class Directory {
   #users: User[] = [];
@@ -28,11 +30,22 @@ export class Directory {
     return this.#users.filter(({ name }) => name !== this.me && (chat === GROUP || chat === name));
   }
 
+  devicesIn(chat: string): string[] {
+    return this.othersIn(chat).flatMap((user) => user.devices);
+  }
+
+  /** Takes the lists of the last visit, and returns whether there was one. */
+  async restore(): Promise<boolean> {
+    this.#users = (await get<User[]>(LAST_USERS, store)) ?? [];
+    return this.#users.length > 0;
+  }
+
   /** The warnings are saved before the new lists are used. The lock keeps tabs from warning of one change twice. */
   async refresh(): Promise<void> {
     await navigator.locks.request(`${HOME}directory`, async () => {
       const users = await fetchUsers();
       for (const user of users) await this.#compare(user);
+      if (JSON.stringify(users) !== JSON.stringify(this.#users)) await set(LAST_USERS, users, store);
       this.#users = users;
     });
   }

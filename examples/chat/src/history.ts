@@ -6,8 +6,11 @@ import { HOME } from "./account";
 
 const MAX_ENTRIES = 5000;
 const store = createStore(`${HOME}entries`, "entries");
+const clock = createStore(`${HOME}clock`, "clock");
 const changes = new BroadcastChannel(HOME);
-let lastPosition = 0;
+/** All entries by their ids, once a page has loaded them. */
+const entries = new Map<string, Entry>();
+const listeners: ((entries: Entry[]) => void)[] = [];
 
 export const KINDS = ["text", "photo", "video", "offer", "answer", "hangup"] as const;
 
@@ -21,9 +24,12 @@ export interface Content {
 }
 
 export interface Entry extends Content {
+  /** It ends with the author's UUID for the message. */
   id: string;
-  /** Orders the entries as this device has handled them, which is the relay's order. Senders' clocks play no part. */
+  /** The author's logical clock, by which all devices sort alike. A reply follows all that its author had seen. */
   position: number;
+  /** This device's logical clock when it got the entry, which tells what is unread. */
+  arrival?: number;
   time: number;
   author: string;
   /**
@@ -31,7 +37,10 @@ export interface Entry extends Content {
    * from the application itself, and shows in every chat if its `chat` is empty.
    */
   status: "sending" | "sent" | "failed" | "received" | "synced" | "warning";
-  /** The ids of the copies that the relay does not have yet. */
+  /** The devices for which the library has taken a copy, and whether the server has confirmed that those are all. */
+  addressed?: string[];
+  isAddressed?: boolean;
+  /** The ids of the copies that wait in the library's outbox for room in a mailbox. */
   copies?: string[];
   /** A photo that came inside its message, as older versions of the chat send it. */
   photo?: Blob;
@@ -41,62 +50,83 @@ export interface Entry extends Content {
   handle?: string;
 }
 
-/** Ignores an id that it has already, because a message comes again if a tab closes while handling it. */
-export function add(entry: Omit<Entry, "position">): Promise<void> {
-  const position = (lastPosition = Math.max(lastPosition + 1, Date.now() * 1000));
-  return change(entry.id, (known) => known ?? { ...entry, position });
+/** Returns whether the entry is new. A message comes again if a tab closes while sending or handling it. */
+export async function add(entry: Omit<Entry, "position"> & { position?: number }): Promise<boolean> {
+  const arrival = await tick(entry.position);
+  const saved = await change(entry.id, (known) => known ?? { ...entry, position: entry.position ?? arrival, arrival });
+  return saved.arrival === arrival;
+}
+
+/** The logical clock follows the time in microseconds, but never goes back, and passes each position that it sees. */
+async function tick(seen = 0): Promise<number> {
+  let now = 0;
+  await update<number>("now", (last = 0) => (now = Math.max(last + 1, seen + 1, Date.now() * 1000)), clock);
+  return now;
 }
 
 export function find(id: string): Promise<Entry | undefined> {
   return get<Entry>(id, store);
 }
 
-export function amend(entry: Entry, news: Partial<Entry>): Promise<void> {
-  return change(entry.id, (known = entry) => ({ ...known, ...news }));
-}
-
-export function warn(id: string, chat: string, text: string): Promise<void> {
-  return add({ id, chat, kind: "text", text, time: Date.now(), author: "", status: "warning" });
-}
-
 /** A message counts as sent only when the relay has its copy for every device. */
-export async function settle(copy: string, isStored: boolean): Promise<void> {
-  const found = (await values<Entry>(store)).find(({ copies }) => copies?.includes(copy));
-  if (!found) return;
-  await change(found.id, (entry = found) => {
-    if (entry.status !== "sending") return entry;
-    const copies = entry.copies!.filter((id) => id !== copy);
-    return { ...entry, copies, status: !isStored ? "failed" : copies.length > 0 ? "sending" : "sent" };
+export async function amend(entry: Entry, news: (known: Entry) => Partial<Entry>): Promise<void> {
+  await change(entry.id, (known = entry) => {
+    const amended = { ...known, ...news(known) };
+    const isSent = amended.status === "sending" && amended.isAddressed && !amended.copies?.length;
+    return isSent ? { ...amended, status: "sent" } : amended;
   });
 }
 
-/** Calls `listener` with all entries, now and after changes. It also deletes the oldest beyond the limit. */
-export async function watch(listener: (entries: Entry[]) => void): Promise<void> {
-  const entries = new Map<string, Entry>();
-  let timer: ReturnType<typeof setTimeout> | undefined;
-
-  function show(): void {
-    timer = undefined;
-    const sorted = [...entries.values()].sort((a, b) => a.position - b.position);
-    const oldest = sorted.splice(0, sorted.length - MAX_ENTRIES).map(({ id }) => id);
-    for (const id of oldest) entries.delete(id);
-    if (oldest.length > 0) void delMany(oldest, store);
-    listener(sorted);
-  }
-
-  // A backlog brings hundreds of changes a second, which are drawn together.
-  let isLoaded = false;
-  new BroadcastChannel(HOME).onmessage = ({ data }: MessageEvent<Entry>) => {
-    entries.set(data.id, data);
-    if (isLoaded) timer ??= setTimeout(show, 50);
-  };
-  for (const entry of await values<Entry>(store)) entries.set(entry.id, entries.get(entry.id) ?? entry);
-  isLoaded = true;
-  show();
+export async function warn(id: string, chat: string, text: string, position?: number): Promise<void> {
+  await add({ id, chat, kind: "text", text, time: Date.now(), author: "", status: "warning", position });
 }
 
-async function change(id: string, edit: (entry?: Entry) => Entry): Promise<void> {
-  let changed: Entry | undefined;
+/** Saves the outcome of a copy that had to wait. */
+export async function settle(copy: string, isStored: boolean, entry = waitingFor(copy)): Promise<void> {
+  if (!entry) return;
+  await amend(entry, ({ copies, status }) => {
+    return { copies: copies?.filter((id) => id !== copy), status: isStored ? status : "failed" };
+  });
+}
+
+function waitingFor(copy: string): Entry | undefined {
+  return [...entries.values()].find(({ copies }) => copies?.includes(copy));
+}
+
+/** Reads the history, and follows its changes. */
+export async function load(): Promise<void> {
+  // A backlog brings hundreds of changes a second, which are drawn together.
+  let timer: ReturnType<typeof setTimeout> | undefined;
+  new BroadcastChannel(HOME).onmessage = ({ data }: MessageEvent<Entry>) => {
+    entries.set(data.id, data);
+    timer ??= setTimeout(() => {
+      timer = undefined;
+      const all = latest();
+      for (const listener of listeners) listener(all);
+    }, 50);
+  };
+  for (const entry of await values<Entry>(store)) entries.set(entry.id, entries.get(entry.id) ?? entry);
+}
+
+/** Calls `listener` with all entries, now and after changes. */
+export function watch(listener: (entries: Entry[]) => void): void {
+  listeners.push(listener);
+  listener(latest());
+}
+
+/** Returns the entries in their order, and deletes the oldest beyond the limit. */
+function latest(): Entry[] {
+  const uuidOf = ({ id }: Entry) => id.slice(id.lastIndexOf(" ") + 1);
+  const sorted = [...entries.values()].sort((a, b) => a.position - b.position || (uuidOf(a) < uuidOf(b) ? -1 : 1));
+  const oldest = sorted.splice(0, sorted.length - MAX_ENTRIES).map(({ id }) => id);
+  for (const id of oldest) entries.delete(id);
+  if (oldest.length > 0) void delMany(oldest, store);
+  return sorted;
+}
+
+async function change(id: string, edit: (entry?: Entry) => Entry): Promise<Entry> {
+  let changed!: Entry;
   await update<Entry>(id, (entry) => (changed = edit(entry)), store);
   changes.postMessage(changed);
+  return changed;
 }

@@ -1,40 +1,26 @@
 // A message is one line of JSON, and so is the caption of an attachment. The library encrypts both.
 
-import type { Attachment, Client, Message, PendingSend } from "waystation-client";
+import type { Attachment, Message } from "waystation-client";
 
 import { type Directory, GROUP } from "./directory";
 import * as history from "./history";
 import * as typing from "./typing";
 
 const NEWLINE = 0x0a;
-export const MAX_MEDIA_BYTES = 200_000_000;
+const MAX_MEDIA_BYTES = 200_000_000;
+/** Far beyond any clock, and far enough below the largest exact number that later positions can still count on. */
+const MAX_POSITION = 2 ** 52;
 
 type Incoming = Message & { attachment?: Attachment };
 type Notice = { title: string; body: string };
 
-/** Until the relay has a copy, it waits in the library's outbox, also across reloads. */
-export async function send(client: Client, directory: Directory, content: history.Content): Promise<void> {
-  const header = { ...content, time: Date.now() };
-  const data = `${JSON.stringify(header)}\n`;
-  const devices = directory.othersIn(content.chat).flatMap((user) => user.devices);
+/** Puts a message into the history, from which outgoing.ts sends it. */
+export async function write(author: string, content: history.Content & { media?: Blob }): Promise<void> {
+  if (content.media && content.media.size > MAX_MEDIA_BYTES) {
+    throw new Error(`A ${content.kind} may have at most ${MAX_MEDIA_BYTES / 1e6} MB.`);
+  }
   typing.reset(content.chat);
-
-  const position = client.outbox.length;
-  const sending = client.sendToMany(devices, data, { wake: Boolean(preview(content)) });
-  const queued = client.outbox.slice(position);
-  const syncing = client.sendToMany(directory.myOtherDevices, data, { wake: false });
-
-  // A copy that the library refuses at once never enters its outbox.
-  const status = queued.length === devices.length ? "sending" : "failed";
-  const copies = queued.map(({ id }) => id);
-  await history.add({ ...header, id: crypto.randomUUID(), author: directory.me, status, copies });
-  for (const copy of queued) void track(copy);
-  const failed = (await Promise.all([sending, syncing])).flat().find((copy) => copy.status === "failed");
-  if (failed?.error) throw failed.error;
-}
-
-export async function track({ id, result }: Pick<PendingSend, "id" | "result">): Promise<void> {
-  await history.settle(id, await result.then(() => true, () => false));
+  await history.add({ ...content, id: crypto.randomUUID(), time: Date.now(), author, status: "sending" });
 }
 
 /** Saves a message, and returns its notification if it deserves one. If this throws, the library tries again later. */
@@ -50,7 +36,8 @@ export async function receive(directory: Directory, message: Incoming): Promise<
   const chat = isMine || content.chat === GROUP ? content.chat : author;
   // Typing notices expire by design, and are numbered apart from the other messages.
   if (message.missing > 0 && content.kind !== "typing") {
-    await history.warn(`${message.from} ${message.id} missing`, chat, `Some messages of ${author} have not arrived.`);
+    const [id, before] = [`${message.from} ${message.id} missing`, content.position && content.position - 1];
+    await history.warn(id, chat, `Some messages of ${author} have not arrived.`, before);
   }
   typing.heard({ chat, author, isTyping: content.kind === "typing" });
 
@@ -58,15 +45,15 @@ export async function receive(directory: Directory, message: Incoming): Promise<
   if (!kind) return;
   const handle = attachment && attachment.size <= MAX_MEDIA_BYTES ? attachment.handle : undefined;
   const entry = { ...content, kind, chat, author, handle, id: `${message.from} ${content.id || message.id}` };
-  await history.add({ ...entry, status: isMine ? "synced" : "received" });
+  const isNew = await history.add({ ...entry, status: isMine ? "synced" : "received" });
   // The file is too large, or its sender has uploaded it again after a reload.
   if (attachment && (await history.find(entry.id))?.handle !== attachment.handle) await attachment.release();
   const body = preview(entry);
-  if (body && !isMine) return { title: chat === GROUP ? `${author} to everyone` : author, body };
+  if (body && isNew && !isMine) return { title: chat === GROUP ? `${author} to everyone` : author, body };
 }
 
 /** A browser may end a subscription whose pushes show nothing, so only messages with a preview wake a device. */
-function preview({ kind, text }: history.Content): string | undefined {
+export function preview({ kind, text }: history.Content): string | undefined {
   return { text, photo: "Photo", video: "Video", offer: "Video call", answer: "", hangup: "" }[kind];
 }
 
@@ -75,12 +62,14 @@ function decode(data: Message["data"]) {
   try {
     const end = data.indexOf(NEWLINE) + 1;
     const line = new TextDecoder().decode(data.subarray(0, end));
-    const { kind, chat, time, text = "", call = "", id = "" } = JSON.parse(line) as Record<string, string>;
+    const { kind, chat, time, position, text = "", call = "", id = "" } = JSON.parse(line) as Record<string, string>;
     // Older versions of the chat append a photo. Its type is fixed, or a sender could send a page with scripts.
     const bytes = data.subarray(end);
     const photo = kind === "photo" && bytes.length > 0 ? new Blob([bytes], { type: "image/jpeg" }) : undefined;
     const texts = { id: String(id), chat: String(chat), text: String(text), call: String(call) };
-    return { ...texts, kind, time: Number(time), photo };
+    // A message without a usable position is placed when it arrives.
+    const isPlaced = Number(position) > 0 && Number(position) < MAX_POSITION;
+    return { ...texts, kind, time: Number(time), position: isPlaced ? Number(position) : undefined, photo };
   } catch {
     return;
   }

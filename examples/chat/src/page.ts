@@ -2,45 +2,57 @@
 
 import { connect, type Client, type Message } from "waystation-client";
 
-import { signIn } from "./account";
+import { loadIdentity, savedName, signIn } from "./account";
 import { Phone } from "./call";
+import { setUpComposer } from "./composer";
 import { Directory } from "./directory";
 import * as history from "./history";
 import { Media } from "./media";
-import { receive, send, track } from "./messages";
+import { receive, write } from "./messages";
+import { Outgoing } from "./outgoing";
+import { pause, retry } from "./retry";
 import * as typing from "./typing";
 import { element, openChat, showChats, showError, showHistory, showState, showTypists } from "./view";
 
 const DIRECTORY_REFRESH_MS = 2000;
-const MAX_PHOTO_PIXELS = 1600;
 
 async function main(): Promise<void> {
-  const { name, options } = await signIn();
-  const directory = new Directory(name, options.identity.id);
-  await directory.refresh();
+  // After the first visit, reading and writing need neither the server nor the relay.
+  const name = (await savedName()) ?? (await retry(signIn)).name;
+  const directory = new Directory(name, (await loadIdentity()).id);
+  if (!(await directory.restore())) await retry(() => directory.refresh());
+  setUpComposer(name);
   showChats(directory);
+  await history.load();
+  history.watch(showHistory);
 
+  const { options } = await retry(signIn);
+  await retry(() => directory.refresh());
   const onMessage = (message: Message) => receiveAndNotify(directory, message);
-  const handlers = { onMessage, onAttachment: onMessage, onRestored: track, onState: showState, onError: showError };
-  const client = connect({ ...options, ...handlers });
-  const post = (content: history.Content) => send(client, directory, content);
-  const phone = new Phone(client, post);
-  const media = new Media(client, directory);
-  setUpComposer(post, media);
-  element("text").oninput = () => typing.announce(client, directory, openChat);
+  const client = connect({
+    ...options,
+    onMessage,
+    onAttachment: onMessage,
+    onSettled: ({ id, error }) => history.settle(id, !error),
+    onState(state) {
+      showState(state);
+      outgoing.follow();
+    },
+    // The library keeps asking for a token while the server is away, and the state shows if that matters.
+    onError: (error) => error.reason === "token_failed" || showError(error),
+  });
+  const outgoing = new Outgoing(client, directory);
+  const phone = new Phone(client, (content) => write(name, content));
+  for (const part of [outgoing, phone, new Media(client)]) history.watch((entries) => part.follow(entries));
+  element("text").addEventListener("input", () => typing.announce(client, directory, openChat));
   typing.watch(showTypists);
   void setUpNotifications(client);
-  await history.watch((entries) => {
-    showHistory(entries);
-    phone.follow(entries);
-    media.follow(entries);
-  });
 
   // Users and devices may join later. While the server is down, the last list stays in use.
   for (;;) {
-    await new Promise((resolve) => setTimeout(resolve, DIRECTORY_REFRESH_MS));
-    await directory.refresh().catch(() => undefined);
     showChats(directory);
+    await pause(DIRECTORY_REFRESH_MS);
+    await directory.refresh().catch(() => undefined);
   }
 }
 
@@ -75,37 +87,6 @@ async function setUpNotifications(client: Client): Promise<void> {
   bell.hidden = false;
   // A subscription expires at the relay, so each visit renews it.
   if (await registration.pushManager.getSubscription()) await turnOn();
-}
-
-function setUpComposer(post: (content: history.Content) => Promise<void>, media: Media): void {
-  const field = element<HTMLInputElement>("text");
-  element("composer").onsubmit = async (event) => {
-    event.preventDefault();
-    const text = field.value.trim();
-    field.value = "";
-    if (text) await post({ chat: openChat, kind: "text", text });
-  };
-
-  const picker = element<HTMLInputElement>("photo");
-  element("attach").onclick = () => picker.click();
-  picker.onchange = async () => {
-    const file = picker.files?.[0];
-    picker.value = "";
-    if (file?.type.startsWith("video/")) await media.send(openChat, "video", file);
-    else if (file) await media.send(openChat, "photo", await shrink(file));
-  };
-}
-
-/** Drawing a photo anew also removes its metadata, such as the place where it was taken. */
-async function shrink(file: File): Promise<Blob> {
-  const image = await createImageBitmap(file);
-  const scale = Math.min(1, MAX_PHOTO_PIXELS / Math.max(image.width, image.height));
-  const canvas = new OffscreenCanvas(Math.ceil(image.width * scale), Math.ceil(image.height * scale));
-  // JPEG has no transparency, and would turn it black.
-  const context = Object.assign(canvas.getContext("2d")!, { fillStyle: "white" });
-  context.fillRect(0, 0, canvas.width, canvas.height);
-  context.drawImage(image, 0, 0, canvas.width, canvas.height);
-  return canvas.convertToBlob({ type: "image/jpeg", quality: 0.85 });
 }
 
 addEventListener("unhandledrejection", ({ reason }) => showError(reason));

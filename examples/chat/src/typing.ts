@@ -22,7 +22,7 @@ const sentAt = new Map<string, number>();
 export function announce(client: Client, directory: Directory, chat: string): void {
   if (performance.now() - (sentAt.get(chat) ?? -Infinity) < REPEAT_MS) return;
   sentAt.set(chat, performance.now());
-  const devices = directory.othersIn(chat).flatMap((user) => user.devices);
+  const devices = directory.devicesIn(chat);
   const options = { lifetimeMs: LIFETIME_MS, wake: false, onWaiting() {} };
   void client.sendToMany(devices, `${JSON.stringify({ kind: "typing", chat })}\n`, options);
 }

@@ -2,6 +2,7 @@
 
 import type { State } from "waystation-client";
 
+import { HOME } from "./account";
 import { type Directory, GROUP } from "./directory";
 import type { Entry } from "./history";
 import type { Notice } from "./typing";
@@ -11,10 +12,15 @@ const CALL_STATUS = { ringing: "Incoming video call", connecting: "Calling…", 
 const bubbles = new Map<string, HTMLElement>();
 /** The entry that each bubble shows now, so that only changes are drawn. */
 const shown = new WeakMap<HTMLElement, Entry>();
-const clock = new Intl.DateTimeFormat([], { timeStyle: "short" });
+const DATE = { month: "short", day: "numeric", hour: "numeric", minute: "2-digit" } as const;
+const thisYear = new Intl.DateTimeFormat([], DATE);
+const otherYear = new Intl.DateTimeFormat([], { ...DATE, year: "numeric" });
+const ERROR_MS = 6000;
+const OPEN_CHAT = `${HOME}chat`;
 const tabs = new Map<string, HTMLElement>();
 let lastTypists: Notice[] = [];
-let hasShownHistory = false;
+let lastEntries: Entry[] = [];
+let errorTimer: ReturnType<typeof setTimeout> | undefined;
 
 export let openChat = "";
 
@@ -24,24 +30,41 @@ export function element<Kind extends HTMLElement>(id: string): Kind {
 
 export function showChats(directory: Directory): void {
   if (tabs.size === 0) for (const chat of directory.chats) addTab(directory, chat);
-  openChat ||= directory.chats[0];
+  if (!openChat) open(directory.chats.find((chat) => chat === sessionStorage.getItem(OPEN_CHAT)) ?? directory.chats[0]);
   document.title = `${directory.me} · Waystation Chat`;
   element("me").textContent = directory.me;
   showName(document.querySelector("header")!, openChat);
   for (const [chat, tab] of tabs) tab.ariaCurrent = String(chat === openChat);
-  tabs.get(openChat)?.classList.remove("unread");
+  showUnread();
   for (const bubble of bubbles.values()) bubble.hidden = !isInOpenChat(shown.get(bubble)!);
 
   const members = directory.othersIn(openChat);
-  const devices = members.flatMap((user) => user.devices).length;
+  const devices = directory.devicesIn(openChat).length;
   const names = openChat === GROUP ? `${members.map(({ name }) => name).join(", ")} · ` : "";
   element("members").textContent = `${names}${devices} ${devices === 1 ? "device" : "devices"}`;
   showTypists(lastTypists);
   // A user without a device has no mailbox, and would never get the message.
   const absent = members.find((user) => user.devices.length === 0)?.name;
-  element<HTMLInputElement>("text").placeholder = absent ? `Waiting for ${absent} to join…` : `Message ${openChat}`;
+  element<HTMLTextAreaElement>("text").placeholder = absent ? `Waiting for ${absent} to join…` : `Message ${openChat}`;
   for (const id of ["dial", "attach", "text", "send"]) element(id).toggleAttribute("disabled", Boolean(absent));
   element("dial").hidden = openChat === GROUP;
+}
+
+function open(chat: string): void {
+  openChat = chat;
+  sessionStorage.setItem(OPEN_CHAT, chat);
+  dispatchEvent(new Event("chatchange"));
+}
+
+/** For each chat, the browser remembers the last arrival that any tab has shown. */
+function showUnread(): void {
+  for (const [chat, tab] of tabs) {
+    const news = lastEntries.filter((entry) => entry.chat === chat && /received|warning/.test(entry.status));
+    const [key, last] = [`${HOME}read ${chat}`, Math.max(0, ...news.map(({ arrival = 0 }) => arrival))];
+    const isUnread = last > Number(localStorage.getItem(key));
+    if (isUnread && chat === openChat) localStorage.setItem(key, String(last));
+    tab.classList.toggle("unread", isUnread && chat !== openChat);
+  }
 }
 
 /** A warning about a user also concerns the group, and one about this user concerns every chat. */
@@ -52,7 +75,7 @@ function isInOpenChat({ chat, status }: Entry): boolean {
 function addTab(directory: Directory, chat: string): void {
   const tab = Object.assign(document.createElement("button"), { textContent: chat });
   tab.onclick = () => {
-    openChat = chat;
+    open(chat);
     showChats(directory);
   };
   tabs.set(chat, tab);
@@ -76,9 +99,12 @@ export function showState({ status, url, error }: State): void {
   state.title = status === "connected" ? `${url}` : (error?.message ?? "");
 }
 
+/** What lasts is shown by the state or at its message, so the banner ends by itself. */
 export function showError(error: unknown): void {
   element("error").textContent = error instanceof Error ? error.message : String(error);
-  element("error").showPopover();
+  element("error").hidden = false;
+  clearTimeout(errorTimer);
+  errorTimer = setTimeout(() => (element("error").hidden = true), ERROR_MS);
 }
 
 export function showCall(phase: keyof typeof CALL_STATUS): void {
@@ -90,14 +116,21 @@ export function showCall(phase: keyof typeof CALL_STATUS): void {
 }
 
 export function showHistory(entries: Entry[]): void {
+  let previous: Element | undefined;
   for (const entry of entries) {
     if (entry.kind === "answer" || entry.kind === "hangup") continue;
-    const bubble = bubbles.get(entry.id) ?? addBubble(entry);
+    let bubble = bubbles.get(entry.id);
+    // A message that was written earlier than others may arrive after them.
+    if (!bubble && previous) previous.after((bubble = newBubble(entry)));
+    else if (!bubble) element("messages").prepend((bubble = newBubble(entry)));
+    previous = bubble;
     if (shown.get(bubble) === entry) continue;
     shown.set(bubble, entry);
     bubble.className = entry.status === "warning" ? "warning" : `bubble ${entry.kind} ${entry.status}`;
     if (entry.kind === "photo" || entry.kind === "video") showMedia(bubble, entry);
-    bubble.lastElementChild!.textContent = clock.format(new Date(entry.time).getTime() || 0) + STATUS[entry.status];
+    const date = new Date(new Date(entry.time).getTime() || 0);
+    const format = date.getFullYear() === new Date().getFullYear() ? thisYear : otherYear;
+    bubble.lastElementChild!.textContent = format.format(date) + STATUS[entry.status];
   }
   const ids = new Set(entries.map(({ id }) => id));
   for (const [id, bubble] of bubbles) {
@@ -106,7 +139,8 @@ export function showHistory(entries: Entry[]): void {
     bubble.remove();
     bubbles.delete(id);
   }
-  hasShownHistory = true;
+  lastEntries = entries;
+  showUnread();
 }
 
 export function showProgress(id: string, value: number, max: number): void {
@@ -125,18 +159,18 @@ function showMedia(bubble: HTMLElement, { kind, photo, media = photo, handle, st
   else placeholder.replaceWith(Object.assign(document.createElement("video"), { src, controls: true }));
 }
 
-function addBubble(entry: Entry): HTMLElement {
+function newBubble(entry: Entry): HTMLElement {
   const { id, chat, author, kind, text = "", status } = entry;
-  const bubble = document.createElement("p");
+  // The words decide a bubble's direction. Its name and its time have their own, and so do not count.
+  const create = (tag: string) => Object.assign(document.createElement(tag), { dir: "auto" });
+  const bubble = create("p");
   bubble.dataset.chat = chat;
   bubble.hidden = !isInOpenChat(entry);
-  if (status === "received" && chat === GROUP) bubble.appendChild(document.createElement("b")).append(author);
-  if (/received|warning/.test(status) && bubble.hidden && hasShownHistory) tabs.get(chat)?.classList.add("unread");
+  if (status === "received" && chat === GROUP) bubble.appendChild(create("b")).append(author);
   if (/photo|video/.test(kind)) bubble.append(document.createElement("span"), document.createElement("progress"));
   else bubble.append(kind === "offer" ? "Video call" : text);
-  bubble.append(document.createElement("small"));
+  bubble.append(create("small"));
   bubbles.set(id, bubble);
-  element("messages").append(bubble);
   if (status === "sending") element("conversation").scrollTo(0, 0);
   return bubble;
 }
