@@ -450,6 +450,7 @@ impl<'a> Start<'a> {
 
 fn loss_parts(node: &Node) -> LossParts {
     LossParts {
+        roll: node.cluster.roll.clone(),
         membership: node.membership.clone(),
         mailbox: node.mailbox.clone(),
         drain: node.drain.clone(),

@@ -3,15 +3,14 @@
 //! does the work, and this module lists the nodes that have not confirmed it in the response. It does the
 //! same for the purge of a single mailbox.
 
-use std::collections::BTreeSet;
-
 use tonic::Status;
 
 use super::client::{key_in, mailbox_id};
 use super::proto::purge_mailbox_request::Mailbox;
-use super::proto::{EraseResponse, NodeFailure, PurgeMailboxRequest, PurgeMailboxResponse};
+use super::proto::{EraseResponse, PurgeMailboxRequest, PurgeMailboxResponse};
 use super::service::Service;
 use super::sessions;
+use waystation_cluster::roll::Roll;
 use waystation_domain::principal::Principal;
 use waystation_domain::spelling::unquoted;
 use waystation_mailbox::MAX_NAME_BYTES;
@@ -31,24 +30,22 @@ impl Service {
             return Err(Status::aborted("this region has not caught up yet: try again, or erase in another region"));
         }
         let usual = key.map_or_else(|| id.to_owned(), hex::encode);
-        let (mut response, mut unconfirmed) =
-            (EraseResponse { failures: self.absent_nodes(), ..Default::default() }, BTreeSet::new());
+        let (mut response, mut roll) = (EraseResponse::default(), Roll::<()>::default());
         for (name, key) in [(&*usual, key)].into_iter().chain((usual != id).then_some((id, None))) {
             let erased =
                 self.parts.mailbox.erase(name, key).await.map_err(|error| Status::aborted(error.to_string()))?;
             response.names += erased.names;
             response.blobs += erased.blobs;
-            unconfirmed.extend(erased.unconfirmed);
+            roll.add_missing(erased.roll);
         }
-        response.failures.extend(unconfirmed.into_iter().map(unanswered));
-        Ok(response)
+        Ok(EraseResponse { failures: self.failures_in(&roll), ..response })
     }
 
     pub(super) async fn empty_mailbox(&self, request: &PurgeMailboxRequest) -> Result<PurgeMailboxResponse, Status> {
-        let ((mailbox, _), mut failures, mut is_bound) = (sessions::mailbox(request)?, self.absent_nodes(), false);
+        let ((mailbox, _), mut is_bound) = (sessions::mailbox(request)?, false);
         let purged = self.parts.mailbox.purge_everywhere(mailbox).await;
         let purged = purged.map_err(|error| Status::aborted(error.to_string()))?;
-        failures.extend(purged.unconfirmed.into_iter().map(unanswered));
+        let failures = self.failures_in(&purged.roll);
         if let Some(Mailbox::RoutingId(id)) = &request.mailbox {
             for name in [Principal::mailbox_client(&mailbox_id(id)), Principal::mailbox_token(id)] {
                 let key = self.parts.cluster.claims.key_here(&name).await;
@@ -57,8 +54,4 @@ impl Service {
         }
         Ok(PurgeMailboxResponse { deleted: purged.blobs, hash: hex::encode(mailbox.0), is_bound, failures })
     }
-}
-
-fn unanswered(node_id: String) -> NodeFailure {
-    NodeFailure { node_id, error: "no answer".to_owned() }
 }

@@ -1,5 +1,6 @@
 //! Passes calls on to the other nodes of the cluster, and answers those that they pass on.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,8 +18,9 @@ use super::service::Service;
 use waystation_cluster::links::{AdminHandler, AskError};
 use waystation_cluster::proto::admin_query::Request;
 use waystation_cluster::proto::{AdminQuery, frame::Body, reply};
+use waystation_cluster::remote::Target;
+use waystation_cluster::roll::{DOWN, Roll};
 use waystation_cluster::view::Member;
-use waystation_domain::ids::NodeId;
 
 /// Timeout for the metrics of another node. One that hangs must not hold up those of the rest.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -103,10 +105,26 @@ impl Service {
         (answers, failures)
     }
 
-    /// Returns the nodes that are down and may have data on their disks.
+    /// Returns the nodes and databases that are down and may have data.
     pub(super) fn absent_nodes(&self) -> Vec<NodeFailure> {
-        let failure = |node: &NodeId| NodeFailure { node_id: node.to_string(), error: "it is down".to_owned() };
-        self.parts.mailbox.absent_nodes().iter().map(failure).collect()
+        self.failures_in(&Roll { in_doubt: BTreeSet::new(), ..self.parts.cluster.roll.now() })
+    }
+
+    /// Names each store or region that is missing in a roll, and says why. A database with a live node is named by it.
+    pub(super) fn failures_in<A>(&self, roll: &Roll<A>) -> Vec<NodeFailure> {
+        let view = self.parts.cluster.nodes();
+        let failure = |target: Target| {
+            let error = match (&target, roll.absent.get(&target)) {
+                (Target::Store(_), Some(why)) if *why == DOWN => "it is down",
+                (_, Some(_)) => "no answer",
+                (Target::Store(_), None) => "it has just started, or has lost data that may still come back",
+                (Target::Cluster(_), None) => "no answer from all of its stores, or one of them has lost data",
+            };
+            let node = target.store().and_then(|store| view.node_of(store));
+            let node_id = node.map_or_else(|| target.to_string(), |node| node.run.node.to_string());
+            NodeFailure { node_id, error: error.to_owned() }
+        };
+        roll.missing().into_iter().map(failure).collect()
     }
 
     fn answer_here(&self, request: Request) -> BoxFuture<'_, anyhow::Result<Vec<u8>>> {

@@ -105,6 +105,9 @@ impl FrameHandler for Cluster {
                 let principal = convert::principal_from(holds.principal.as_ref());
                 links.reply(from, ask, principal.map_or_else(unknown, |p| presence.answer_holds(&p)));
             }
+            Body::IndexUpdate(update) if ask != 0 && update.topics != 0 => {
+                self.spawn_reply(from, ask, self.index.clone().answer_flush());
+            }
             Body::IndexUpdate(_) if ask != 0 => links.reply(from, ask, reply::Body::Done(Done::default())),
             Body::IndexUpdate(update) => self.index.handle_update(from, &update),
             Body::IndexReply(reply) => self.index.handle_reply(from, reply),
@@ -156,6 +159,7 @@ impl FrameHandler for Cluster {
 
     fn link_up(&self, node: &NodeRun) {
         self.index.link_up(node);
+        self.roll.link_up(node);
         self.presence.link_up(node);
         self.records.link_up(node);
         self.claims.may_have_missed(node);

@@ -12,7 +12,8 @@
 //! | [`replicated_records`] | small durable values that are looked up by id or tag | in the stores of two owner nodes and of the writer, or in every store | restarts, and the loss of one store | the larger version; lists merge by entry |
 //! | tables (`p2p::replicated`) | expiring entries that are listed or searched | in memory and in the store, at every node or at the owner nodes | restarts, and the loss of a store once the entry has spread | the larger stamp |
 //!
-//! A store that has missed key bindings, records or [`purges`] is repaired by a [`comparison`].
+//! A store that has missed key bindings, records or [`purges`] is repaired by a [`comparison`]. Before you
+//! conclude that no store has something, take a [`roll`] call.
 //!
 //! If the data can stay on the node that received it, as blobs do, list its key in the index and ask that node over its
 //! [link](links). If the data must outlive that node, begin with a replicated record. Avoid sending data to every node,
@@ -43,6 +44,7 @@ pub mod quota;
 pub mod remote;
 pub mod replicated_records;
 pub mod resync;
+pub mod roll;
 pub mod semaphores;
 mod settings;
 pub mod stall;
@@ -53,8 +55,7 @@ pub mod view;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{JoinAll, join_all};
-use futures::{FutureExt, StreamExt};
+use futures::StreamExt;
 use tokio::sync::{Semaphore, watch};
 
 use waystation_domain::ids::{NodeRun, StoreId};
@@ -71,21 +72,19 @@ use context::Context;
 use copies::Copies;
 use federation_api::FederationApi;
 use index::{Index, Topics};
-use links::{Answer, AskError, Links};
+use links::{Answer, Links};
 pub use links::{FrameHandler, Services};
 use pauses::Pauses;
 use presence::Presence;
-use proto::{frame::Body, reply};
+use proto::frame::Body;
 use replicated_records::ReplicatedRecords;
+use roll::RollCall;
 pub use settings::ClusterSettings;
-use view::{Member, View};
+use view::View;
 
 /// Most requests of other nodes handled at once that may use the disk or ask other nodes. Further ones are answered as
 /// busy.
 const MAX_REQUESTS: usize = 4_096;
-
-/// A store with the reply of one of its nodes, or with the reason why there is none.
-pub type StoreAnswer = (StoreId, Result<reply::Body, AskError>);
 
 /// A node's part in its cluster. Clones share it.
 #[derive(Clone)]
@@ -104,6 +103,8 @@ pub struct Cluster {
     pub presence: Presence,
     /// Which nodes have something of a key.
     pub index: Index,
+    /// Says which stores have answered, are absent or are in doubt.
+    pub roll: Arc<RollCall>,
     /// Registry of which key owns which name.
     pub claims: Claims,
     /// Small durable records that every node can find.
@@ -137,15 +138,16 @@ impl Cluster {
         let metrics = metrics.clone();
         let supervisor = supervisor.clone();
         let services = Arc::<Services>::default();
-        let store = view.borrow().mine().map_or_else(|| (&me.node).into(), |mine| mine.store.clone());
+        let store: StoreId = view.borrow().mine().map_or_else(|| (&me.node).into(), |mine| mine.store.clone());
         let links = Links::new(settings, services.clone(), metrics.clone(), supervisor.clone());
         let context = Context::new(view, links, metrics.clone());
         let presence = Presence::new(me.clone(), context.clone(), grace);
+        let federation = Arc::<FederationApi>::default();
+        let roll = RollCall::new(&context, store.clone(), records.clone(), federation.clone(), supervisor.clone());
         let rows = Rows::new(records);
         let replicated = ReplicatedRecords::new(me.clone(), context.clone(), rows.clone());
         let blocks = replicated.blocks.clone();
         let claims = Claims::new(context.clone(), presence.clone(), rows.clone(), blocks, supervisor.clone());
-        let federation = Arc::default();
         let copies = Copies::start(&context, &claims, &replicated, rows.clone(), &federation, &supervisor);
         let permits = Arc::new(Semaphore::new(MAX_REQUESTS));
         let this = Self {
@@ -156,6 +158,7 @@ impl Cluster {
             pauses: context.pauses.clone(),
             presence,
             index: context.index.clone(),
+            roll,
             claims,
             records: replicated,
             services,
@@ -219,27 +222,6 @@ impl Cluster {
     pub async fn ask_nodes_with(&self, topics: Topics, key: KeyHash, body: &Body, timeout: Duration) -> Vec<Answer> {
         let nodes = self.index.nodes_with(topics, key).await;
         self.links.ask_runs(nodes, body, timeout).collect().await
-    }
-
-    /// Sends a request to one live node of each other store.
-    pub async fn ask_stores(&self, body: &Body, timeout: Duration) -> Vec<StoreAnswer> {
-        self.ask_for_stores(self.nodes().other_stores(), body, timeout).await
-    }
-
-    /// Like [`Cluster::ask_stores`], for the stores that [`View::other_stores_of`] returns.
-    pub async fn ask_stores_of(&self, nodes: &[NodeRun], body: &Body, timeout: Duration) -> Vec<StoreAnswer> {
-        self.ask_for_stores(self.nodes().other_stores_of(nodes), body, timeout).await
-    }
-
-    fn ask_for_stores<'a>(
-        &'a self,
-        nodes: impl Iterator<Item = &'a Member>,
-        body: &'a Body,
-        timeout: Duration,
-    ) -> JoinAll<impl Future<Output = StoreAnswer>> {
-        join_all(
-            nodes.map(|node| self.links.ask(&node.run, body.clone(), timeout).map(|reply| (node.store.clone(), reply))),
-        )
     }
 
     /// Whether other nodes may have the store of this one, now or later.

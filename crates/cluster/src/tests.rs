@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use futures::FutureExt;
-use futures::future::{pending, ready};
+use futures::future::{join_all, pending, ready};
 use parking_lot::Mutex;
 
 use super::claims::Proof;

@@ -54,7 +54,6 @@ use waystation_cluster::federation_api::ClusterName;
 
 pub use connection::{MailboxProtocol, Post};
 pub use local_store::{BlobHeader, LargestMailboxes, MAX_LARGEST, Receipt};
-pub use nodes::Losses;
 pub use offload::{Goal, Progress as OffloadProgress};
 pub use purges::{Erased, PurgeError};
 pub use senders::{AddressInfo, SenderInfo};

@@ -2,7 +2,7 @@
 
 mod moves;
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::HashSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -27,7 +27,7 @@ use waystation_cluster::links::AskError;
 use waystation_cluster::remote::Remote;
 use waystation_config::Config;
 use waystation_crypto::noise::Responder;
-use waystation_domain::ids::{Generation, NodeId, StoreId};
+use waystation_domain::ids::Generation;
 use waystation_domain::mailbox::{MailboxKey, SenderKey, Usage};
 use waystation_observe::metrics::Metrics;
 use waystation_runtime::budget::Budget;
@@ -39,7 +39,7 @@ use waystation_runtime::supervisor::Supervisor;
 use waystation_runtime::throttle::Throttle;
 use waystation_security::admission::Admission;
 use waystation_security::subject::Subject;
-use waystation_store::{Mailboxes, Moment, Record, Records, StoreError, UsageCursor};
+use waystation_store::{Mailboxes, Moment, Records, StoreError, UsageCursor};
 use waystation_wire::vauchi::extensions::Failure;
 
 /// Dependencies of the service.
@@ -122,6 +122,7 @@ impl MailboxService {
                     .await
                     .unwrap_or_else(|error| context.store_failed(BELONGINGS, &error));
             }
+            context.cluster.roll.start(joining.clone(), context.config.ttl, context.config.cleanup_interval);
             server.start();
             let store = parts.store.clone();
             context.run(LISTING, async move { store.keep_listed().await });
@@ -135,7 +136,6 @@ impl MailboxService {
                 let mut pause = interval.min(FIRST_SWEEP);
                 let upkeep = async {
                     loop {
-                        of.acks.record_nodes().await;
                         of.purges.count().await;
                         recovery.count_proofs().await;
                         tokio::time::sleep(pause).await;
@@ -146,7 +146,8 @@ impl MailboxService {
             });
             context.run("sender census", parts.senders.clone().run());
             offload.start();
-            parts.attachments.start(joining.clone());
+            let reports = offload.clone();
+            parts.attachments.start(move || reports.reported_uses());
             if let Some(push) = push {
                 push.start(joining);
             }
@@ -183,27 +184,12 @@ impl MailboxService {
         self.inner.connections.post(post).await
     }
 
-    /// Sets the nodes on whose disks blobs may be, and those that have lost some. While one of the first is not live,
-    /// or there is a loss, no backlog counts as complete and no attachment as gone.
-    pub fn expect_nodes(&self, nodes: BTreeSet<NodeId>, losses: crate::Losses) {
-        self.inner.parts.nodes.expect(nodes);
-        self.inner.parts.nodes.set_losses(losses);
-    }
-
-    /// Returns those of the expected nodes that are not live.
-    #[must_use]
-    pub fn absent_nodes(&self) -> Vec<NodeId> {
-        self.inner.parts.nodes.absent()
-    }
-
-    /// Returns the other databases that may have blobs, and have no live node.
-    pub fn absent_databases(&self) -> Vec<StoreId> {
-        self.inner.parts.store.absent_databases()
-    }
-
-    /// Returns the record which tells the other stores that this database has no blobs left.
-    pub fn evacuated_record(&self) -> (Bytes, Record) {
-        self.inner.parts.store.evacuated_record()
+    /// Says whether this node has lately run with another store, so that sessions may have passed its blobs.
+    pub fn set_returned(&self, has_returned: bool) {
+        let nodes = &self.inner.parts.nodes;
+        if !nodes.has_returned.swap(has_returned, Ordering::Relaxed) && has_returned {
+            nodes.look_up_for_all();
+        }
     }
 
     /// Drains the service: each connection is closed once all its requests are answered.
@@ -336,14 +322,6 @@ impl MailboxService {
     /// When the receiver does not tell its time, or this node's store fails.
     pub async fn purge_records_for(&self, to: &Remote, value: &Bytes) -> Result<Vec<Bytes>, AskError> {
         self.inner.parts.purges.records_for(to, value).await
-    }
-
-    /// Keeps no more tombstones for a store that will not come back.
-    ///
-    /// # Errors
-    /// When this node's store fails.
-    pub async fn forget_store(&self, store: &StoreId) -> Result<(), StoreError> {
-        self.inner.parts.store.forget_store(store).await
     }
 
     /// Number of parts for [`MailboxService::sessions`].

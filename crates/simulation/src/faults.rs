@@ -48,9 +48,8 @@ pub async fn erase(world: Rc<World>) {
         trace::note(About::User(user), format_args!("the operator erases u{user} at {}", node.name()));
         let purge = world.history.borrow_mut().begin_purge(user, true);
         let erasing = process.runtime.spawn(async move {
-            let absent = process.mailbox.absent_nodes();
             let erased = process.mailbox.erase(&id, Some(key)).await;
-            erased.map(|erased| absent.is_empty() && erased.unconfirmed.is_empty())
+            erased.map(|erased| erased.roll.is_complete())
         });
         let Ok(erased) = erasing.await else { continue };
         trace::note(About::User(user), format_args!("whether u{user} is erased everywhere: {erased:?}"));

@@ -122,7 +122,9 @@ impl Evacuation {
         let mut last_progress = Instant::now();
         loop {
             let mut present = self.nodes_in_service();
-            let may_be_last = self.mailbox.staying_nodes().load(Ordering::Relaxed) == 0;
+            // A node that is missing may only be cut off. It would never learn that this one has left nothing behind.
+            let may_be_last =
+                self.mailbox.staying_nodes().load(Ordering::Relaxed) == 0 && self.cluster.roll.now().absent.is_empty();
             if present.is_empty() && may_be_last && begun.elapsed() >= JOIN_MARGIN {
                 present = self.clusters_in_service();
             }
@@ -162,6 +164,9 @@ impl Evacuation {
         if stage == Stage::Open {
             let left = self.drain.now();
             let store = self.cluster.is_store_shared();
+            for missing in self.cluster.roll.now().absent.keys().filter(|_| targets.is_empty()) {
+                tracing::warn!(%missing, "this node is not the last of its cluster: start the other, or dismiss it");
+            }
             return tracing::warn!(
                 left = left.blobs,
                 records = ?left.records,
@@ -180,7 +185,7 @@ impl Evacuation {
     /// Tells the other stores not to miss this database, unless another node keeps it in service.
     async fn retire_database(&self, mut targets: Vec<Target>) {
         if !does_store_stay(&targets) {
-            let (key, Record { value, expires }) = self.mailbox.evacuated_record();
+            let (key, Record { value, expires }) = self.cluster.roll.seen.evacuated_record();
             let row = Row::Record(StoredRecord { key, value, expires_ms: expires.map(|at| at.0) });
             targets.retain(|target| !target.is_cluster());
             self.deliver(vec![row], Placement::Everywhere, &mut targets).await;

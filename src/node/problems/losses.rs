@@ -17,10 +17,11 @@ use crate::node::load::{REPORT_INTERVAL, gauge};
 use crate::node::stores::Stores;
 use waystation_admin::{DismissError, Dismissals, Dismissed};
 use waystation_cluster::membership::Membership;
+use waystation_cluster::roll::{Expected, RollCall};
 use waystation_config::Config;
 use waystation_domain::clock::Millis;
 use waystation_domain::ids::{Generation, NodeId, NodeRun};
-use waystation_mailbox::{Losses, MailboxService};
+use waystation_mailbox::MailboxService;
 use waystation_observe::log_limiter;
 use waystation_observe::metrics::Metrics;
 use waystation_observe::problems::{Kind, Problem};
@@ -41,6 +42,7 @@ type Request = (NodeId, oneshot::Sender<Result<Dismissed, DismissError>>);
 
 /// The parts of the node that the task uses.
 pub struct LossParts {
+    pub roll: Arc<RollCall>,
     pub membership: Membership,
     pub mailbox: MailboxService,
     pub drain: DrainState,
@@ -71,6 +73,7 @@ pub struct LossReport {
     dismissed: watch::Sender<BTreeSet<NodeId>>,
     requests: mpsc::Receiver<Request>,
     disk: Option<Arc<RocksStore>>,
+    roll: Arc<RollCall>,
     membership: Membership,
     mailbox: MailboxService,
     drain: DrainState,
@@ -87,7 +90,7 @@ struct Handle {
 impl LossReport {
     /// Reads the ledger in the data directory, and starts the task.
     pub fn start(config: &Config, parts: LossParts, stores: &Stores, stamped: Option<Stamped>) -> Arc<dyn Dismissals> {
-        let LossParts { membership, mailbox, drain, joining, metrics, supervisor } = parts;
+        let LossParts { roll, membership, mailbox, drain, joining, metrics, supervisor } = parts;
         let file = LedgerFile::open(stores.folder.as_ref().map(|_| config.data_dir.clone()));
         let cluster = format!("cluster {}", config.cluster.cluster_id);
         let mut ledger = Ledger::new(config.mailbox.ttl);
@@ -102,7 +105,7 @@ impl LossReport {
             ledger.add_renamed(name, run, time::now());
         }
         let (sender, requests) = mpsc::channel(QUEUED_DISMISSALS);
-        let this = Self {
+        let mut this = Self {
             ledger,
             file,
             cluster,
@@ -115,12 +118,16 @@ impl LossReport {
             dismissed: watch::Sender::default(),
             requests,
             disk: stores.disk.clone(),
+            roll,
             membership,
             mailbox,
             drain,
             joining,
             metrics,
         };
+        // The task first reads the store, which may be slow, and no client must be served without the ledger.
+        let live = this.read_gossip();
+        this.tell_roll_call(&live, time::now());
         let handle = Handle { requests: sender, dismissed: this.dismissed.subscribe() };
         let is_on_disk = stores.folder.is_some() && stores.database.is_none();
         supervisor.spawn_until_stopped("loss report", this.run(is_on_disk.then(|| stores.records.clone())));
@@ -177,6 +184,9 @@ impl LossReport {
             live.insert(published.run.node, run);
         }
         self.ledger.observe(&live, &self.membership.absent_runs(), now);
+        for (to, at) in self.mailbox.take_departures() {
+            self.ledger.add_arrival(to.node, to.generation.0, at);
+        }
         if let Some(damage) = self.disk.as_ref().and_then(|disk| disk.damage()).filter(|_| !self.has_unsaved_damage) {
             tracing::error!(damage, "the store has damaged files, and has lost changes that were acknowledged");
             self.ledger.add_damage(self.membership.me().node.clone(), now);
@@ -196,9 +206,9 @@ impl LossReport {
         Some(self.arrivals.as_ref().map_or(statement, |arrivals| arrivals.add_to(statement)))
     }
 
-    /// Publishes the ledger to the list of problems, the other nodes, the disk and the mailbox service.
+    /// Publishes the ledger to the list of problems, the other nodes, the disk and the roll call.
     async fn publish(&mut self, live: &Live) -> io::Result<()> {
-        self.mailbox.expect_nodes(self.ledger.nodes_with_data(live, time::now()), self.losses(live, time::now()));
+        self.tell_roll_call(live, time::now());
         let mut text = self.own_statement().map(Statement::heading).unwrap_or_default();
         if self.joining.has_ended() {
             self.report(live, time::now());
@@ -221,21 +231,22 @@ impl LossReport {
         saved
     }
 
-    fn losses(&self, live: &Live, now: Millis) -> Losses {
+    fn tell_roll_call(&self, live: &Live, now: Millis) {
         let me = &self.membership.me().node;
-        let mut nodes = self.ledger.nodes_in_doubt(live);
+        let mut with_losses = self.ledger.nodes_in_doubt(live);
         if self.ledger.awaits_own_past(me, &self.membership.own_runs(), live, now) {
-            nodes.insert(me.clone());
+            with_losses.insert(me.clone());
         }
         let runs = live.iter().map(|(node, live)| NodeRun { node: node.clone(), generation: Generation(live.run) });
-        Losses { nodes, runs: runs.collect(), has_returned: self.ledger.has_returned(me, live, now) }
+        self.roll.expect(Expected { nodes: self.ledger.nodes_with_data(live, now), with_losses, runs: runs.collect() });
+        self.mailbox.set_returned(self.ledger.has_returned(me, live, now));
     }
 
     fn report(&mut self, live: &Live, now: Millis) {
         let problems = &self.metrics.problems;
         let lost = self.ledger.lost_nodes(live, now).into_iter();
         let lost = lost.map(|(node, blobs)| (node.to_string(), describe_lost(&node, blobs)));
-        let databases = self.mailbox.absent_databases().into_iter().map(|store| {
+        let databases = self.roll.seen.absent_databases().into_iter().map(|store| {
             (store.to_string(), format!("the database {store} has no running node, and its blobs are not delivered"))
         });
         problems.replace(Kind::NodeLost, lost.chain(databases));
@@ -259,12 +270,12 @@ impl LossReport {
         self.logged = found;
     }
 
-    /// Tells the mailbox service to stop keeping tombstones for the stores of dismissed nodes.
+    /// Has the roll call forget the stores of dismissed nodes, so that no more tombstones are kept for them.
     async fn forget_dismissed(&mut self) {
         let dismissed = self.dismissed.borrow().clone();
         self.forgotten.retain(|node| dismissed.contains(node));
         for node in &dismissed - &self.forgotten {
-            match tokio::time::timeout(STORE_TIMEOUT, self.mailbox.forget_store(&(&node).into())).await {
+            match tokio::time::timeout(STORE_TIMEOUT, self.roll.seen.forget(&(&node).into())).await {
                 Ok(Ok(())) => self.forgotten.insert(node),
                 // A failing store is reported elsewhere, and the next round tries again.
                 Ok(Err(_)) | Err(_) => return,
@@ -278,7 +289,7 @@ impl LossReport {
             return Err(DismissError::NotJoined);
         }
         let live = self.read_gossip();
-        if self.mailbox.absent_databases().contains(&node.into()) {
+        if self.roll.seen.absent_databases().contains(&node.into()) {
             self.ledger.add_database(node.clone(), time::now());
             self.forgotten.remove(node);
         }

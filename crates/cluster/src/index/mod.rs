@@ -11,9 +11,11 @@
 //! |---|---|
 //! | `state` | the rules, without input or output |
 //! | `own`, `outgoing` | this node's entries, and how far each owner has confirmed them |
+//! | `flush` | look-ups that also find the entries which are still on their way |
 //! | `tables` | the entries of other nodes here |
 //! | `members`, `topic` | owners by the view; kinds of entry |
 
+mod flush;
 mod members;
 mod outgoing;
 mod own;
@@ -61,6 +63,7 @@ struct Inner {
     links: Links,
     pauses: Arc<Pauses>,
     work: Notify,
+    flushes: flush::Rounds,
     metrics: Arc<Metrics>,
 }
 
@@ -96,7 +99,16 @@ impl Index {
         let state = State::new(views.borrow_and_update().clone(), &mut io);
         let locked =
             Mutex::new(Locked { state, views, pauses: pauses.count(io.now), stamp: 0, is_timer_running: false });
-        Self { inner: Arc::new(Inner { locked, links, pauses, work: Notify::new(), metrics }) }
+        Self {
+            inner: Arc::new(Inner {
+                locked,
+                links,
+                pauses,
+                work: Notify::new(),
+                flushes: flush::Rounds::default(),
+                metrics,
+            }),
+        }
     }
 
     /// Lists this node for a key, until all guards of it are dropped. A topic has either guards or insertions.

@@ -174,6 +174,25 @@ impl<W> State<W> {
         self.ended.extend(look_ups.map(|(topics, waiter)| (waiter, topics, None)));
     }
 
+    /// Sends the changes that wait. Each node that owes a reply gets a waiter, which ends with that reply, or when the
+    /// node is given up.
+    pub fn flush(&mut self, mut waiter: impl FnMut() -> W, io: &mut Io<'_>) {
+        for position in 0..self.outgoing.len() {
+            if self.outgoing[position].as_ref().is_some_and(|to| !to.changed.is_empty()) {
+                self.send(position, IndexUpdate::default(), io);
+            }
+            let is_awaited = |to: &&mut Outgoing<W>| to.health == Health::Up && to.sent > to.confirmed;
+            if let Some(to) = self.outgoing[position].as_mut().filter(is_awaited) {
+                to.waiting.push_back((to.sent, Topics::NONE, waiter()));
+            }
+        }
+    }
+
+    /// The topics for which this node is settled.
+    pub fn settled(&self) -> Topics {
+        self.settled
+    }
+
     pub fn handle_update(&mut self, from: &NodeRun, update: &IndexUpdate, io: &mut Io<'_>) {
         let mut reply = IndexReply { number: update.number, ..IndexReply::default() };
         if update.number == 0 || !self.tables.apply(from, update) {

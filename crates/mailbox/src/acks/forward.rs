@@ -14,9 +14,10 @@ use tokio::time::Instant;
 use super::Acks;
 use super::owed::PARALLEL;
 use crate::local_store::Target;
-use crate::nodes::Ack;
+use crate::nodes::{Ack, AckResult};
 use crate::session::Receipts;
 use waystation_cluster::index::Topic;
+use waystation_cluster::roll::Whom;
 use waystation_domain::mailbox::{MailboxKey, MessageKey};
 use waystation_store::{ForwardingEntry, MAX_MESSAGES, StoreError};
 
@@ -83,11 +84,10 @@ impl Acks {
             Some(cluster @ Target::Cluster(_)) => Vec::from_iter(self.send(&cluster, ack).await.err().map(|_| cluster)),
             // The blob may have moved on within this cluster, so all stores are told.
             first => {
-                let confirmed = self.nodes.acknowledge_in_cluster(ack).await;
-                let is_first = |store: &_| first.as_ref().and_then(Target::store) == Some(store);
-                let is_done = confirmed.result.is_known() && confirmed.stores.iter().any(is_first);
-                let stores = if is_done { Vec::new() } else { self.unconfirmed_stores(&confirmed).await? };
-                stores.into_iter().filter(|it| is_first(it) || self.nodes.is_expected(it)).map(Target::Store).collect()
+                let roll = self.nodes.acknowledge_in(Whom::Stores, ack).await;
+                let is_done = AckResult::of(&roll).is_known() && first.as_ref().is_some_and(|it| roll.has_answered(it));
+                let owed = if is_done { Vec::new() } else { self.context.cluster.roll.owed(&roll).await? };
+                owed.into_iter().filter(|it| first.as_ref() == Some(it) || roll.missing().contains(it)).collect()
             }
         };
         if !unconfirmed.is_empty() {

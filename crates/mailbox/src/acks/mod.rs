@@ -1,14 +1,11 @@
 //! Acknowledged messages: deletes them here and wherever they were moved, and recognizes them on all nodes while copies
 //! are still stored somewhere.
 
-mod fan_out;
 mod forward;
 mod owed;
-mod pauses;
 mod retries;
 mod tombstone_quota;
 mod tombstones;
-mod unreachable;
 
 use std::sync::Arc;
 
@@ -22,13 +19,10 @@ use super::purges::Purges;
 use super::session::Receipts;
 use waystation_cluster::proto::MailAuthor;
 use waystation_cluster::resync::Resync;
-use waystation_domain::ids::NodeRun;
 use waystation_domain::mailbox::{MailboxKey, MessageKey};
 use waystation_store::{Acked, StoreError};
 use waystation_wire::vauchi::payload::Status;
 
-use fan_out::Unresponsive;
-use pauses::NodesBeforePause;
 pub use tombstone_quota::Requester;
 use tombstone_quota::TombstoneQuota;
 pub use tombstones::KnownMessages;
@@ -38,8 +32,6 @@ pub struct Acks {
     store: Arc<LocalStore>,
     nodes: Arc<Nodes>,
     purges: Arc<Purges>,
-    unresponsive: Unresponsive,
-    before_pause: NodesBeforePause,
     quota: TombstoneQuota,
     /// The stores and federated clusters that may be owed acknowledgments.
     owed: Resync<Target>,
@@ -50,21 +42,9 @@ pub struct Acks {
 
 impl Acks {
     pub fn new(context: Arc<Context>, store: Arc<LocalStore>, nodes: Arc<Nodes>, purges: Arc<Purges>) -> Arc<Self> {
-        let unresponsive = Unresponsive::default();
         let quota = TombstoneQuota::new(context.config.ttl);
-        let before_pause = NodesBeforePause::new(&context.cluster);
         let marking = std::array::from_fn(|_| RwLock::default());
-        Arc::new(Self {
-            context,
-            store,
-            nodes,
-            purges,
-            unresponsive,
-            before_pause,
-            quota,
-            owed: Resync::default(),
-            marking,
-        })
+        Arc::new(Self { context, store, nodes, purges, quota, owed: Resync::default(), marking })
     }
 
     /// Whether this node's store must ignore an author's acknowledgments, because it binds the author's name to another
@@ -111,19 +91,5 @@ impl Acks {
                 Ok(AckResult { deleted: 0, has_tombstone: !known.acknowledged.is_empty() })
             }
         }
-    }
-
-    /// Asks a node as often as others again, because its link is new, and sends it what it is owed.
-    pub fn link_up(&self, run: &NodeRun) {
-        self.nodes.store_of(&run.node).into_iter().for_each(|store| self.send_owed_to(Target::Store(store)));
-        self.unresponsive.remove(run);
-        self.before_pause.unresponsive.remove(run);
-    }
-
-    pub fn view_changed(self: &Arc<Self>, is_live: impl Fn(&NodeRun) -> bool) {
-        self.unresponsive.keep(&is_live);
-        self.before_pause.unresponsive.keep(is_live);
-        let this = self.clone();
-        self.context.supervisor.spawn_quiet(async move { this.record_nodes().await });
     }
 }

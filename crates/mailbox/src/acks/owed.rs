@@ -12,13 +12,15 @@ use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use prost::Message;
 
-use super::Acks;
+use super::{Acks, Requester};
 use crate::local_store::Target;
-use crate::nodes::{Ack, AckResult, Remote, ack_result};
-use waystation_cluster::links::{AskError, LinkRefused};
+use crate::nodes::{Ack, AckResult, ack_result};
+use waystation_cluster::links::AskError;
 use waystation_cluster::proto::{MailAck, SharedRecord};
 use waystation_cluster::replicated_records::SharedKind;
+use waystation_cluster::roll::{DOWN, Roll};
 use waystation_domain::digest;
+use waystation_domain::mailbox::MailboxKey;
 use waystation_platform::time;
 use waystation_store::{StoreError, Write};
 
@@ -29,6 +31,24 @@ const RETRY: (Duration, Duration) = (Duration::from_millis(200), Duration::from_
 pub(super) const PARALLEL: usize = 32;
 
 impl Acks {
+    /// Returns the targets that may have a message which none in the roll knew. Returns none if the quota of tombstones
+    /// is used up.
+    pub async fn unconfirmed(
+        &self,
+        mailbox: MailboxKey,
+        roll: &Roll<AckResult>,
+        by: Requester,
+    ) -> Result<Vec<Target>, StoreError> {
+        let owed = self.context.cluster.roll.owed(roll).await?;
+        if !owed.is_empty()
+            && let Err(exceeded) = self.quota.check(mailbox, by)
+        {
+            self.context.metrics.refuse(&self.context.metrics.mailbox.tombstones_refused, &exceeded, None);
+            return Ok(Vec::new());
+        }
+        Ok(owed)
+    }
+
     /// Owes an acknowledgment to these targets. Durable on return.
     pub async fn owe(&self, ack: Ack<'_>, targets: &[Target]) -> Result<(), StoreError> {
         try_join_all(targets.iter().map(async |target| {
@@ -52,11 +72,11 @@ impl Acks {
     pub async fn keep_sending(self: &Arc<Self>, interval: Duration) {
         let look = async {
             loop {
-                let (lost, own) = (self.nodes.lost_stores(), self.context.cluster.store.clone());
-                let stores = self.nodes.other_stores().into_iter().map(|(store, _)| store).chain([own]);
-                let clusters = self.context.cluster.federation.linked_clusters().into_iter().map(Target::Cluster);
-                let targets = stores.filter(|store| !lost.contains(store)).map(Target::Store).chain(clusters);
-                targets.for_each(|target| self.owed.request(target));
+                let cluster = &self.context.cluster;
+                let (view, in_doubt) = (cluster.nodes(), cluster.roll.now().in_doubt);
+                let stores = view.stores().map(|member| Target::Store(member.store.clone()));
+                let clusters = cluster.federation.linked_clusters().into_iter().map(Target::Cluster);
+                stores.filter(|it| !in_doubt.contains(it)).chain(clusters).for_each(|it| self.owed.request(it));
                 time::next_tick(interval).await;
             }
         };
@@ -70,13 +90,13 @@ impl Acks {
     /// Returns false if the target must be tried again. One that is down gets its turn with its next link.
     async fn send_owed(self: &Arc<Self>, target: &Target) -> Result<bool, StoreError> {
         let prefix = [&SharedKind::Tombstone.prefix(), prefix(target).as_bytes()].concat();
-        let (mut after, mut is_done) = (None, true);
-        while self.is_reachable(target)
+        let (roll, mut after, mut is_done) = (&self.context.cluster.roll, None, true);
+        while roll.route(target).is_some()
             && let Some(page) = self.store.records.next_page(&prefix, &mut after, PARALLEL).await?
         {
             let results = join_all(page.iter().map(|(_, row)| self.send_record(target, row.value.clone()))).await;
             // A store with a loss may still get the blob back, with its volume or from a backup.
-            let is_in_doubt = target.store().is_some_and(|store| self.nodes.is_in_doubt(store));
+            let is_in_doubt = roll.now().in_doubt.contains(target);
             let confirmed =
                 page.into_iter().zip(&results).filter(|(_, it)| it.as_ref().is_ok_and(|known| *known || !is_in_doubt));
             let deletes = confirmed.map(|((key, _), _)| Write::Delete { key }).collect();
@@ -107,19 +127,8 @@ impl Acks {
     }
 
     pub(super) async fn send(&self, target: &Target, ack: Ack<'_>) -> Result<AckResult, AskError> {
-        let to = match target {
-            Target::Store(store) => Remote::Node(self.nodes.node_of(store).ok_or(LinkRefused::Gone)?),
-            Target::Cluster(cluster) => Remote::Cluster(cluster.clone()),
-        };
+        let to = self.context.cluster.roll.route(target).ok_or(DOWN)?;
         ack_result(self.nodes.ask(&to, ack.request()).await)
-    }
-
-    /// Whether a store has a live node, or a federated cluster has a link.
-    pub fn is_reachable(&self, target: &Target) -> bool {
-        match target {
-            Target::Store(store) => self.nodes.node_of(store).is_some(),
-            Target::Cluster(cluster) => self.context.cluster.federation.linked_clusters().contains(cluster),
-        }
     }
 }
 

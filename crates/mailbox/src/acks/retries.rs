@@ -58,7 +58,8 @@ impl Acks {
     async fn check_new_blobs(&self) -> Result<(), StoreError> {
         // The end of the last sweep is kept in the store, so that a restart does not repeat a day of look-ups.
         let key = Bytes::from(format!("{}retries", RecordKind::Lease.prefix()));
-        let (begun, memory, saw_all) = (time::now(), self.context.config.dedup_memory, self.nodes.sees_all_stores());
+        let sees_all = || self.context.cluster.roll.now().absent.is_empty();
+        let (begun, memory, saw_all) = (time::now(), self.context.config.dedup_memory, sees_all());
         let checked = self.store.records.get(&key, begun).await?.and_then(|mut record| record.value.try_get_u64().ok());
         let oldest = Millis(begun.0.saturating_sub(memory.as_millis() as u64));
         let mut next = AgeCursor::after(checked.map(Millis).filter(|checked| *checked <= begun).unwrap_or(oldest));
@@ -75,7 +76,7 @@ impl Acks {
             // Half of the time is left to other work.
             sleep(step.elapsed()).await;
         }
-        if saw_all && self.nodes.sees_all_stores() {
+        if saw_all && sees_all() {
             self.store
                 .records
                 .put(key, Record::until(begun.0.to_be_bytes().to_vec(), begun.plus(memory)), begun)

@@ -68,7 +68,7 @@ impl Acks {
             (known.copies, !self.purges.learn(subjects).await)
         };
         // Nodes that are missing from the view are not asked, so after a pause no result is certain.
-        let (mut copies, may_be_purged) = self.retry_after_pause(look_up, |_| false).await;
+        let (mut copies, may_be_purged) = self.context.cluster.roll.retry_after_pause(look_up, |_| false).await;
         let here = self.context.cluster.unless_stalled(self.look_up_here(mailbox, messages)).await;
         let here = here.unwrap_or_else(|_| Ok(KnownMessages::default()))?;
         acknowledged.lock().extend(here.acknowledged);
@@ -94,8 +94,7 @@ impl Acks {
         };
         let mut known = KnownMessages::default();
         let stores = self.stores_that_know(mailbox).await;
-        let nodes = || self.nodes.other_stores().into_iter().filter(|(store, _)| stores.contains(store)).collect();
-        for (store, answer) in self.unresponsive.ask_all(nodes, ask).await {
+        for (store, answer) in self.context.cluster.roll.insist(&stores, ask).await {
             known.acknowledged.extend(convert::messages_from(&answer.messages));
             let positions = answer.waiting.iter().filter_map(convert::position_from);
             known.copies.extend(positions.map(|position| (Some(store.clone()), position)));
@@ -227,7 +226,7 @@ impl Acks {
         self.context.metrics.mailbox.tombstones_written.inc();
         let begun = Instant::now();
         let store = || self.context.cluster.records.store_without(&record, &holders);
-        while !self.retry_after_pause(store, |_| false).await? && begun.elapsed() < WRITE_TIMEOUT {
+        while !self.context.cluster.roll.retry_after_pause(store, |_| false).await? && begun.elapsed() < WRITE_TIMEOUT {
             tokio::time::sleep(RETRY_DELAY).await;
         }
         Ok(())
@@ -276,6 +275,6 @@ mod tests {
         let mailbox = MailboxKey::blobs("r");
         assert_eq!(acks.stores_that_know(mailbox).await, [StoreId::from(&silent.node)]);
         acks.look_up(mailbox, vec![MessageKey::of("s", "r", "m")], &[]).await.unwrap();
-        assert!(!acks.unresponsive.contains(&silent), "the look-up has retried until its time was up");
+        assert!(!acks.context.cluster.roll.is_unresponsive(&silent), "the look-up has retried until its time was up");
     }
 }

@@ -4,11 +4,12 @@
 use futures::future::join_all;
 
 use super::{Attachments, Finished};
-use crate::ClusterName;
-use crate::nodes::{MAX_HOLDERS, Remote, Unreadable, convert};
+use crate::local_store::Target;
+use crate::nodes::{MAX_HOLDERS, Unreadable, convert};
 use crate::refusal::BlobRefusal;
 use crate::session::Location;
 use waystation_cluster::proto::{MailDone, MailHeld, MailHolds, MailPurge, frame::Body, reply};
+use waystation_cluster::roll::Whom;
 use waystation_domain::clock::Millis;
 use waystation_domain::ids::StoreId;
 use waystation_domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey};
@@ -19,6 +20,7 @@ use waystation_store::{PageLimit, StoredBlob};
 const PAGE_BYTES: usize = 16 << 10;
 
 /// The stores that may have blobs of an attachment.
+#[derive(Default)]
 pub(super) struct Holders {
     pub stores: Vec<Location>,
     /// Whether every store was reached, so that no other has any.
@@ -51,25 +53,19 @@ impl Attachments {
     }
 
     pub(super) async fn holders_in_cluster(&self, attachment: MailboxKey) -> Holders {
-        let is_joining = self.joining.get().is_some_and(|joining| !joining.has_ended());
-        let mut held = self.nodes.holders_in_cluster(&[attachment]).await;
-        held.complete &= !is_joining;
-        Holders::from_reply(&held, Location::Store)
+        Holders::from_reply(&self.nodes.holders_in_cluster(&[attachment]).await, Location::Store)
     }
 
     pub(super) async fn federated_holders(&self, attachment: MailboxKey) -> Holders {
-        let clusters = self.context.all_clusters();
-        let found = join_all(clusters.into_iter().map(|cluster| self.holders_in(cluster, attachment))).await;
-        found.into_iter().fold(Holders { stores: Vec::new(), is_complete: true }, Holders::and)
-    }
-
-    async fn holders_in(&self, cluster: ClusterName, attachment: MailboxKey) -> Holders {
         let question = Body::MailHolds(MailHolds { mailboxes: convert::mailbox(&attachment), with_pages: false });
-        let held = match self.nodes.ask(&Remote::Cluster(cluster.clone()), question).await {
-            Ok(reply::Body::MailHeld(held)) => held,
-            _ => MailHeld::default(),
-        };
-        Holders::from_reply(&held, |store| Location::Federated(cluster.clone(), store))
+        let roll = self.nodes.ask_all(Whom::Regions, &question).await;
+        let found = roll.answered.iter().map(|answer| match answer {
+            (Target::Cluster(cluster), reply::Body::MailHeld(held)) => {
+                Holders::from_reply(held, |store| Location::Federated(cluster.clone(), store))
+            }
+            _ => Holders::default(),
+        });
+        found.fold(Holders { stores: Vec::new(), is_complete: roll.is_complete() }, Holders::and)
     }
 
     /// Reads a holder's first `blobs` blobs of at least this rank.
@@ -114,12 +110,9 @@ impl Attachments {
 
     /// Returns what the federated clusters that answer know of these blobs.
     pub(super) async fn look_up_in_regions(&self, attachment: MailboxKey, messages: &[MessageKey]) -> Vec<MailDone> {
-        let question = convert::known_request(attachment, messages);
-        let ask = async |cluster| match self.nodes.ask(&Remote::Cluster(cluster), question.clone()).await {
-            Ok(reply::Body::MailDone(done)) => done,
-            _ => MailDone::default(),
-        };
-        join_all(self.context.cluster.federation.linked_clusters().into_iter().map(ask)).await
+        let roll = self.nodes.ask_all(Whom::Regions, &convert::known_request(attachment, messages)).await;
+        let known = |(_, reply)| if let reply::Body::MailDone(done) = reply { Some(done) } else { None };
+        roll.answered.into_iter().filter_map(known).collect()
     }
 
     /// Deletes an attachment that all its recipients have released. Fails if a holder does not confirm that.

@@ -21,7 +21,8 @@ mod sweep;
 mod tests;
 
 use std::collections::HashSet;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -40,7 +41,6 @@ use waystation_cluster::index::Topic;
 use waystation_domain::mailbox::attachment::{MANIFEST_RANK, MAX_CHUNKS, RELEASE_RANK};
 use waystation_domain::mailbox::{MailboxKey, MessageKey, Quota, SenderKey};
 use waystation_platform::time;
-use waystation_runtime::join_phase::JoinPhase;
 use waystation_store::{MAX_MESSAGES, NewBlob, Put, StoredBlob};
 
 /// The time within which an upload must be finished.
@@ -57,8 +57,8 @@ pub struct Attachments {
     nodes: Arc<Nodes>,
     purges: Arc<Purges>,
     acks: Arc<Acks>,
-    /// While a node is joining its cluster, it does not know which stores exist.
-    joining: OnceLock<JoinPhase>,
+    /// Whether a link has come up since the last sweep, so that this store may have missed a deletion.
+    has_new_link: AtomicBool,
 }
 
 /// A finished attachment.
@@ -84,7 +84,7 @@ impl Attachments {
         purges: Arc<Purges>,
         acks: Arc<Acks>,
     ) -> Arc<Self> {
-        Arc::new(Self { context, store, nodes, purges, acks, joining: OnceLock::new() })
+        Arc::new(Self { context, store, nodes, purges, acks, has_new_link: AtomicBool::new(true) })
     }
 
     /// Lists an attachment after a blob of it was stored here, so that other nodes and an erasure find it.
@@ -98,7 +98,7 @@ impl Attachments {
     pub async fn learn_purges(&self, attachment: MailboxKey, owner: &[u8; 32]) -> Result<(), BlobRefusal> {
         let owner = hex::encode(owner);
         let subjects = [Subject::Mailbox(attachment), Subject::Devices(&owner)];
-        let has_learnt = self.acks.retry_after_pause(|| self.purges.learn(&subjects), |_| false).await;
+        let has_learnt = self.context.cluster.roll.retry_after_pause(|| self.purges.learn(&subjects), |_| false).await;
         if has_learnt { Ok(()) } else { Err(BlobRefusal::NoAnswer) }
     }
 

@@ -2,10 +2,11 @@
 
 use proptest::prelude::*;
 
-use super::sweep::ABANDONED;
+use super::sweep::{ABANDONED, Scope};
 use super::*;
 use crate::context::tests::context;
 use crate::parts::Parts;
+use waystation_cluster::roll::Expected;
 use waystation_domain::clock::Millis;
 use waystation_domain::mailbox::{BlobId, BlobPosition};
 use waystation_store::{ForwardedBlob, Import, Mailboxes, Moment, Records, RocksStore, TransferBlob};
@@ -37,7 +38,7 @@ async fn put(node: &Parts, of: MailboxKey, rank: u64, age: Duration) -> BlobId {
 }
 
 async fn left_after_sweep(node: &Parts, of: &[MailboxKey]) -> Vec<MailboxKey> {
-    node.attachments.sweep(true).await.unwrap();
+    node.attachments.sweep(Scope::All).await.unwrap();
     node.store.with_blobs(of).await.unwrap()
 }
 
@@ -56,12 +57,20 @@ async fn an_upload_cannot_be_finished_after_twenty_hours_and_is_deleted_two_hour
 }
 
 #[tokio::test]
+async fn an_upload_is_given_up_although_nothing_changes() {
+    let ((node, _directory), before) = (node(), time::now());
+    put(&node, key(1), 1, ABANDONED).await;
+    node.attachments.sweep(Scope::OldSince(before)).await.unwrap();
+    assert_eq!(node.store.with_blobs(&[key(1)]).await.unwrap(), []);
+}
+
+#[tokio::test]
 async fn chunks_stay_while_a_node_is_down_that_may_have_their_manifest() {
     let (node, _directory) = node();
     put(&node, key(1), 1, ABANDONED).await;
-    node.nodes.expect(["absent".parse().unwrap()].into());
+    node.context.cluster.roll.expect(Expected { nodes: ["absent".parse().unwrap()].into(), ..Expected::default() });
     assert_eq!(left_after_sweep(&node, &[key(1)]).await, [key(1)]);
-    node.nodes.expect([].into());
+    node.context.cluster.roll.expect(Expected::default());
     assert_eq!(left_after_sweep(&node, &[key(1)]).await, []);
 }
 
@@ -84,7 +93,7 @@ async fn an_offloaded_chunk_is_given_up_only_by_the_store_that_it_came_from() {
     source.store.blobs.forward(vec![ForwardedBlob { mailbox, id, remote_id: id }], "there".into(), at).await.unwrap();
 
     assert_eq!(left_after_sweep(&target, &[mailbox]).await, [mailbox]);
-    source.attachments.sweep(false).await.unwrap();
+    source.attachments.sweep(Scope::Unsettled).await.unwrap();
     assert!(source.store.moved_blobs(mailbox, 1).await.unwrap()[0].ack_pending);
 }
 

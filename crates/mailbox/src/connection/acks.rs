@@ -174,16 +174,17 @@ impl Connections {
         self.wait_for_query(session).await;
         let author = author::of(session, ack.kind);
         let ask = || self.nodes.acknowledge_everywhere(Ack::new(mailbox, ack, author.as_ref()));
-        let confirmed = self.acks.retry_after_pause(ask, |confirmed| confirmed.result.is_known()).await;
+        let roll = self.context.cluster.roll.retry_after_pause(ask, |roll| AckResult::of(roll).is_known()).await;
+        let result = AckResult::of(&roll);
         // A message that came after the session began was delivered to this session, if to any.
         let now = self.context.moment().now;
         let may_have_been_sent = id.time() <= session.opened.plus(CLOCK_TOLERANCE)
             || (id.time() <= now.plus(CLOCK_TOLERANCE) && !likely.is_empty());
-        if confirmed.result.is_known() || !may_have_been_sent {
-            return (confirmed.result.deleted, Vec::new());
+        if result.is_known() || !may_have_been_sent {
+            return (result.deleted, Vec::new());
         }
         let by = Requester::of(session);
-        let unconfirmed = self.retry(session, || self.acks.unconfirmed(mailbox, &confirmed, by)).await;
+        let unconfirmed = self.retry(session, || self.acks.unconfirmed(mailbox, &roll, by)).await;
         (0, unconfirmed.unwrap_or_default())
     }
 
@@ -196,7 +197,8 @@ impl Connections {
 
     /// Deletes a message at another holder, and returns the result; `None` if it does not answer.
     async fn delete_at(&self, session: &Session, holder: Holder, ack: PendingAck) -> Option<AckResult> {
-        self.acks.retry_after_pause(|| self.nodes.acknowledge_at(session, holder, ack), Option::is_some).await
+        let ask = || self.nodes.acknowledge_at(session, holder, ack);
+        self.context.cluster.roll.retry_after_pause(ask, Option::is_some).await
     }
 
     async fn delete_here(&self, session: &Session, mailbox: MailboxKey, ack: PendingAck) -> AckResult {

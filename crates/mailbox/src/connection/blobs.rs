@@ -20,6 +20,7 @@ use crate::session::{
     Announcement, Chained, Inline, Origin, Outcome, Session, Stored, Turn, acknowledgment, random_id,
 };
 use crate::span::{self, Timer};
+use waystation_cluster::index::Topic;
 use waystation_domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, charge};
 use waystation_store::{MAX_TOMBSTONES, NewBlob, Put, StoredBlob};
 use waystation_wire::vauchi::handshake::is_id;
@@ -194,6 +195,10 @@ impl Connections {
         }
         let metrics = &self.context.metrics.mailbox;
         metrics.store_seconds.observe(begun.elapsed().as_secs_f64());
+        // The mailbox is listed before the sender is answered, so that a search which begins after that finds it.
+        if matches!(put, Ok((Put::Stored(_) | Put::Duplicate(_), _))) {
+            self.store.list(Topic::Blobs, mailbox);
+        }
         match put? {
             (Put::Stored(id), tail) => {
                 self.context.count_blobs(1, 0);

@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use super::{Delivery, WINDOW_BYTES};
 use crate::session::{MailboxKind, Session, frame};
@@ -31,27 +31,36 @@ impl Delivery {
 
     /// Finds the stores that hold the backlog of a session, and returns the hints for its offloaded blobs. It waits
     /// for this cluster's stores, and for the federated clusters that have such blobs, because an offload moves the
-    /// oldest. All other clusters are searched in the background.
+    /// oldest. All other clusters, and the stores that the index does not list, are searched in the background.
     pub(super) async fn find_backlog(self: &Arc<Self>, session: &Arc<Session>) -> Vec<MailHint> {
-        let (progress, mut searched) = watch::channel(Vec::new());
+        let ((progress, mut searched), (tell_asked, asked)) =
+            (watch::channel(Vec::new()), oneshot::channel::<Vec<_>>());
+        let cluster = &self.context.cluster;
         // Check for missing stores before the search, because a store that comes back during the search is not asked.
-        let sees_all = session.wants_answers() && self.nodes.sees_all_blobs();
-        if self.context.cluster.federation.is_federated() {
-            // Search in the background, so that this cluster's blobs are not delayed by slow federated clusters.
+        let saw_all = session.wants_answers() && cluster.roll.now().is_complete();
+        let seeks_unlisted = saw_all && !session.who.send_only && !self.nodes.other_stores().is_empty();
+        if seeks_unlisted || cluster.federation.is_federated() {
+            // Search in the background, so that the blobs of healthy stores are not delayed by slow ones.
             let (this, session) = (self.clone(), session.clone());
             self.context.until_stopped(async move {
-                let all_answered = this.nodes.find_federated_holders(&session, progress).await;
-                end_search(&session, sees_all && all_answered);
+                let near = async {
+                    if seeks_unlisted {
+                        this.nodes.find_unlisted_holders(&session, &asked.await.unwrap_or_default()).await;
+                    }
+                    saw_all && this.context.cluster.roll.now().is_complete()
+                };
+                let (near, far) = tokio::join!(near, this.nodes.find_federated_holders(&session, progress));
+                end_search(&session, near && far);
                 this.wake(&session);
             });
         } else {
             drop(progress);
-            end_search(session, sees_all);
+            end_search(session, saw_all);
         }
         // It is safe to have marked the search as ended above, because no delivery pass begins before this function
         // returns.
-        let ((), MailHinted { hints, clusters }) =
-            tokio::join!(self.nodes.find_holders(session), self.find_hints(session));
+        let find = async { drop(tell_asked.send(self.nodes.find_holders(session).await)) };
+        let ((), MailHinted { hints, clusters }) = tokio::join!(find, self.find_hints(session));
         // The search of a cluster that is down ends too, and the wait fails once all searches have ended.
         drop(searched.wait_for(|searched| clusters.iter().all(|cluster| searched.contains(cluster))).await);
         hints
@@ -75,7 +84,7 @@ impl Delivery {
         if is_denied(MailboxKind::Blobs) || is_denied(MailboxKind::Devices) {
             return Some(Reason::NotOwner);
         }
-        let sees_all = self.nodes.sees_all_blobs();
+        let sees_all = self.context.cluster.roll.now().is_complete();
         let state = session.delivery.lock();
         if sees_all && !state.has_failed_holder() { state.backlog.gap() } else { Some(Reason::Unavailable) }
     }

@@ -7,10 +7,11 @@ use bytes::Bytes;
 
 use super::Delivery;
 use crate::local_store::Target;
-use crate::nodes::{NODE_TIMEOUT, convert};
+use crate::nodes::convert;
 use crate::session::{MailboxKind, Session, frame};
 use waystation_cluster::index::Topic;
 use waystation_cluster::proto::{MailHint, MailHinted, MailHints, frame::Body, reply};
+use waystation_cluster::roll::Whom;
 use waystation_domain::mailbox::MailboxKey;
 use waystation_store::StoreError;
 use waystation_wire::vauchi::outgoing::{Hint, RelayPayload};
@@ -35,13 +36,13 @@ impl Delivery {
         let elsewhere = async {
             let question = Body::MailHints(MailHints { mailbox: convert::mailbox(&session.blobs) });
             let nodes = cluster.index.nodes_with(Topic::Blobs | Topic::Tombstones, session.blobs.into()).await;
-            cluster.ask_stores_of(&nodes, &question, NODE_TIMEOUT).await
+            self.nodes.ask_all(Whom::StoresOf(&nodes), &question).await
         };
         let (here, elsewhere) = tokio::join!(cluster.unless_stalled(self.hints_here(session.blobs)), elsewhere);
         let here = here.ok().and_then(|here| here.inspect_err(|error| self.context.store_failed("hints", error)).ok());
         let mut all = here.unwrap_or_default();
-        for (_, answer) in elsewhere {
-            if let Ok(reply::Body::MailHinted(hinted)) = answer {
+        for (_, answer) in elsewhere.answered {
+            if let reply::Body::MailHinted(hinted) = answer {
                 all.hints.extend(hinted.hints);
                 all.clusters.extend(hinted.clusters);
             }

@@ -342,7 +342,9 @@ impl Delivery {
         self.check_purges(to, batch).await?;
         self.check_distant(to, batch)?;
         // With a single holder its cursor suffices to recognize repeats.
-        let remember = kind == MailboxKind::Devices || self.nodes.has_remotes() || !self.nodes.sees_all_stores();
+        let remember = kind == MailboxKind::Devices
+            || self.nodes.has_remotes()
+            || !self.context.cluster.roll.now().absent.is_empty();
         let mut sent: Vec<(Holder, MessageKey)> = Vec::with_capacity(batch.len());
         for (holder, blob) in batch {
             // Each blob is freed as soon as its frame is queued.

@@ -8,11 +8,9 @@ mod lease;
 mod listing;
 mod metadata;
 mod moves;
-mod other_stores;
 mod out_of_order;
 mod sweep;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -21,8 +19,8 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::context::Context;
+pub use waystation_cluster::remote::Target;
 use waystation_domain::clock::Millis;
-use waystation_domain::ids::StoreId;
 use waystation_domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
 use waystation_runtime::rounds::Rounds;
 use waystation_store::{
@@ -37,8 +35,7 @@ pub use lease::{Lease, LeaseGuard};
 pub use listing::LISTING;
 use listing::Listing;
 pub use metadata::{BlobHeader, DeviceHeader, Receipt};
-pub use moves::{MAX_MOVES, Moves, Target};
-pub use other_stores::store_in;
+pub use moves::{MAX_MOVES, Moves};
 use out_of_order::OutOfOrderBlobs;
 pub use sweep::{FIRST_SWEEP, SWEEP};
 
@@ -63,10 +60,6 @@ pub struct LocalStore {
     out_of_order: OutOfOrderBlobs,
     sweep_lease: Arc<Lease>,
     listing: Listing,
-    /// The cluster's other shared databases that may have blobs.
-    databases: Mutex<BTreeSet<StoreId>>,
-    /// Serializes reloads of `databases`, so that an older result cannot overwrite a newer one.
-    reading_databases: tokio::sync::Mutex<()>,
     /// Limits concurrent page reads. A page can be charged to the memory budget only once it has been read, so this
     /// bounds the memory that is not charged yet.
     page_reads: Semaphore,
@@ -95,8 +88,6 @@ impl LocalStore {
             out_of_order,
             sweep_lease,
             listing,
-            databases: Mutex::default(),
-            reading_databases: tokio::sync::Mutex::default(),
             page_reads,
         })
     }

@@ -2,6 +2,7 @@
 //! recipient reads them page by page, unless they have come inline with the announcement.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use tokio::sync::OwnedSemaphorePermit;
@@ -11,7 +12,6 @@ use super::callers::blob_bytes;
 use super::{ClockOffset, Nodes, Remote, convert};
 use crate::session::{Holder, Inline, Pulled, Session};
 use crate::span::{self, Timer};
-use waystation_cluster::index::Topic;
 use waystation_cluster::links::LinkRefused;
 use waystation_cluster::proto::{MailWaiting, PullPage, PullRequest, frame::Body};
 use waystation_domain::clock::Millis;
@@ -47,7 +47,6 @@ impl Nodes {
     }
 
     fn announce_with(self: &Arc<Self>, mailbox: MailboxKey, at: BlobPosition, late: bool, inline: Option<Inline>) {
-        self.store.list(Topic::Blobs, mailbox);
         let waiting = move || MailWaiting {
             mailbox: convert::mailbox(&mailbox),
             place: Some(convert::position(at)),
@@ -84,7 +83,7 @@ impl Nodes {
     /// Notifies a subscriber that a store has blobs of a mailbox, with the positions of out-of-order arrivals.
     pub fn notify(&self, to: &Remote, holder: &StoreId, mailbox: MailboxKey, out_of_order: &[BlobPosition]) {
         let waiting = MailWaiting { mailbox: convert::mailbox(&mailbox), ..MailWaiting::default() };
-        let late = *holder == self.context.cluster.store && self.losses.lock().has_returned;
+        let late = *holder == self.context.cluster.store && self.has_returned.load(Ordering::Relaxed);
         if out_of_order.is_empty() || late {
             return self.notify_once(to, holder, mailbox, MailWaiting { late, ..waiting });
         }

@@ -2,14 +2,12 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
-use smallvec::SmallVec;
-
 use super::{Nodes, Remote, convert};
+use crate::author;
 use crate::session::{Holder, Location, PendingAck, Receipts, Session};
-use crate::{ClusterName, author};
 use waystation_cluster::links::{AskError, LinkRefused};
 use waystation_cluster::proto::{Done, MailAck, MailAuthor, MailMark, PullPage, PullRequest, frame::Body, reply};
+use waystation_cluster::roll::{Roll, Whom};
 use waystation_domain::ids::StoreId;
 use waystation_domain::mailbox::{MailboxKey, MessageKey};
 
@@ -39,6 +37,11 @@ impl Nodes {
     /// Sends a request to another node, or to a federated cluster as a whole.
     pub async fn ask(&self, to: &Remote, body: Body) -> Result<reply::Body, AskError> {
         self.ask_store(to, None, body).await
+    }
+
+    /// Sends a request to several stores or federated clusters.
+    pub async fn ask_all(&self, whom: Whom<'_>, body: &Body) -> Roll<reply::Body> {
+        self.context.cluster.roll.call(whom, |to| async move { self.ask(&to, body.clone()).await }).await
     }
 
     /// Sends a request. `store`: the store of a federated cluster that it is for.
@@ -114,36 +117,20 @@ impl Nodes {
         }
     }
 
-    /// Deletes a message in all other stores of this cluster that have a live node.
-    pub async fn acknowledge_in_cluster(&self, ack: Ack<'_>) -> Confirmed {
-        let mut confirmed = Confirmed::default();
-        for (store, reply) in self.context.cluster.ask_stores(&ack.request(), NODE_TIMEOUT).await {
-            if let Ok(result) = ack_result(reply) {
-                confirmed.result = confirmed.result.and(result);
-                confirmed.stores.push(store);
-            }
-        }
-        confirmed
+    /// Deletes a message in other stores, or in the federated clusters.
+    pub async fn acknowledge_in(&self, whom: Whom<'_>, ack: Ack<'_>) -> Roll<AckResult> {
+        self.context.cluster.roll.call(whom, |to| async move { ack_result(self.ask(&to, ack.request()).await) }).await
     }
 
     /// Deletes a message in all other stores of this cluster and, if none of them knew it, at all federated
     /// clusters.
-    pub async fn acknowledge_everywhere(&self, ack: Ack<'_>) -> Confirmed {
-        let mut confirmed = self.acknowledge_in_cluster(ack).await;
-        if confirmed.result.is_known() {
-            return confirmed;
+    pub async fn acknowledge_everywhere(&self, ack: Ack<'_>) -> Roll<AckResult> {
+        let mut roll = self.acknowledge_in(Whom::Stores, ack).await;
+        if !AckResult::of(&roll).is_known() {
+            let regions = roll.add_missing(self.acknowledge_in(Whom::Regions, ack).await);
+            roll.answered.extend(regions);
         }
-        let asked = self.context.cluster.federation.linked_clusters().into_iter().map(|cluster| async {
-            let remote = Remote::Cluster(cluster.clone());
-            (cluster, ack_result(self.ask(&remote, ack.request()).await))
-        });
-        for (cluster, result) in join_all(asked).await {
-            if let Ok(result) = result {
-                confirmed.result = confirmed.result.and(result);
-                confirmed.clusters.push(cluster);
-            }
-        }
-        confirmed
+        roll
     }
 }
 
@@ -199,6 +186,11 @@ pub struct AckResult {
 }
 
 impl AckResult {
+    /// Adds up the answers in a roll.
+    pub fn of(roll: &Roll<Self>) -> Self {
+        roll.answers().copied().fold(Self::default(), Self::and)
+    }
+
     pub fn and(self, other: Self) -> Self {
         Self { deleted: self.deleted + other.deleted, has_tombstone: self.has_tombstone || other.has_tombstone }
     }
@@ -219,14 +211,6 @@ impl From<AckResult> for Done {
     fn from(result: AckResult) -> Self {
         Self { count: result.deleted, yes: result.has_tombstone }
     }
-}
-
-/// Stores and federated clusters that confirmed an acknowledgment, and so have deleted the message.
-#[derive(Debug, Default)]
-pub struct Confirmed {
-    pub result: AckResult,
-    pub stores: SmallVec<[StoreId; 4]>,
-    pub clusters: SmallVec<[ClusterName; 1]>,
 }
 
 fn marks(session: &Session, messages: &[MessageKey]) -> Body {

@@ -1,8 +1,5 @@
 //! Finds the *holders* of a mailbox, the stores that have blobs for it, in this cluster and in federated clusters.
-//!
-//! It also tracks whether any store is unreachable, so that a client can be told that its backlog may be incomplete.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,93 +8,51 @@ use smallvec::SmallVec;
 use tokio::sync::watch;
 
 use super::callers::{MAX_FRAME_BLOB_BYTES, blob_bytes};
-use super::{NODE_TIMEOUT, Nodes, Remote, convert};
+use super::{Nodes, Remote, convert};
 use crate::ClusterName;
 use crate::session::{Location, MailboxKind, Session};
 use crate::span::{self, Timer};
 use waystation_cluster::index::Topic;
 use waystation_cluster::proto::{MailHeld, MailHolder, MailHolds, frame::Body, reply};
-use waystation_domain::ids::{NodeId, NodeRun, StoreId};
+use waystation_cluster::roll::Whom;
+use waystation_domain::ids::{NodeRun, StoreId};
 use waystation_domain::mailbox::MailboxKey;
 use waystation_platform::time;
 
 /// Maximum number of holders that are taken from the answer of a federated cluster.
 pub const MAX_HOLDERS: usize = 256;
 
-/// What is known about nodes that have run without their data.
-#[derive(Debug, Default)]
-pub struct Losses {
-    /// The nodes that may have lost blobs which could still come back, with a volume or from a backup.
-    pub nodes: BTreeSet<NodeId>,
-    /// The live runs that were considered. Any other may have come without its data.
-    pub runs: BTreeSet<NodeRun>,
-    /// Whether this node has lately run with another store. The cursors of sessions may then have passed its blobs.
-    pub has_returned: bool,
-}
-
 impl Nodes {
-    /// Sets the *expected* nodes: all nodes whose disks may have blobs, whether they are live or not.
-    pub fn expect(&self, nodes: BTreeSet<NodeId>) {
-        *self.expected.lock() = nodes;
-    }
-
-    pub fn set_losses(&self, losses: Losses) {
-        let has_returned = losses.has_returned;
-        if !std::mem::replace(&mut *self.losses.lock(), losses).has_returned && has_returned {
-            self.look_up_for_all();
-        }
-    }
-
-    /// Returns the stores that answer, but may lack blobs which could still come back.
-    pub fn lost_stores(&self) -> Vec<StoreId> {
-        self.losses.lock().nodes.iter().map(StoreId::from).collect()
-    }
-
-    /// Whether a store has a loss, or its live node has not been checked for one yet.
-    pub fn is_in_doubt(&self, store: &StoreId) -> bool {
-        let (run, losses) = (self.node_of(store), self.losses.lock());
-        losses.nodes.contains(store.as_str())
-            || run.is_some_and(|run| !losses.runs.is_empty() && !losses.runs.contains(&run))
-    }
-
-    /// Returns the expected nodes that are not live.
-    pub fn absent(&self) -> Vec<NodeId> {
-        let view = self.context.cluster.nodes();
-        self.expected.lock().iter().filter(|node| !view.members.contains_key(*node)).cloned().collect()
-    }
-
-    /// Whether all expected nodes are live, and every shared database has a live node. The index drops the entries of a
-    /// node that is down, so while this is false, any mailbox may have blobs that cannot be found.
-    pub fn sees_all_stores(&self) -> bool {
-        let view = self.context.cluster.nodes();
-        self.expected.lock().iter().all(|node| view.members.contains_key(node))
-            && self.store.absent_databases().is_empty()
-    }
-
-    /// Whether a blob that no store has is known to be gone. A node that has come back without its data answers, but
-    /// its answer proves nothing until the operator has dismissed the loss.
-    pub fn sees_all_blobs(&self) -> bool {
-        let (view, losses) = (self.context.cluster.nodes(), self.losses.lock());
-        let is_known = |run: &NodeRun| losses.runs.is_empty() || losses.runs.contains(run);
-        let are_known = view.members.values().all(|member| is_known(&member.run));
-        are_known && losses.nodes.is_empty() && self.sees_all_stores()
-    }
-
-    /// Whether a store has a live node, or is down and may return with its blobs.
-    pub fn is_expected(&self, store: &StoreId) -> bool {
-        self.node_of(store).is_some()
-            || self.expected.lock().contains(store.as_str())
-            || self.store.absent_databases().contains(store)
-    }
-
     /// Finds the other stores of this cluster that have blobs for a new session, so that their blobs can be merged in
-    /// order with those of this node's store. Nodes that do not answer in time announce their blobs later.
-    pub async fn find_holders(self: &Arc<Self>, session: &Arc<Session>) {
-        let (for_blobs, for_device) =
-            tokio::join!(self.look_up_and_report(session), self.listed_for(session.device.as_slice()));
-        for (store, held) in self.ask_other_stores(&mailboxes_of(session), &[for_blobs, for_device].concat()).await {
-            add_holder(session, &Location::Store(store), &held);
+    /// order with those of this node's store. Returns the stores that it has asked.
+    pub async fn find_holders(self: &Arc<Self>, session: &Arc<Session>) -> Vec<StoreId> {
+        let index = &self.context.cluster.index;
+        let for_device = join_all(session.device.map(|device| index.nodes_with(Topic::Blobs, device.into())));
+        let (for_blobs, for_device) = tokio::join!(self.look_up_and_report(session), for_device);
+        self.add_holders(session, &[for_blobs, for_device.concat()].concat()).await
+    }
+
+    /// Finds the holders that were not `asked` because the index did not list them yet. Their announcements would come
+    /// too late for a client that is told that its backlog is complete.
+    pub async fn find_unlisted_holders(&self, session: &Session, asked: &[StoreId]) {
+        if self.other_stores().iter().any(|(store, _)| !asked.contains(store)) {
+            let mut nodes = self.all_nodes_with(&mailboxes_of(session)).await;
+            nodes.retain(|run| !asked.contains(&(&run.node).into()));
+            if !nodes.is_empty() {
+                self.add_holders(session, &nodes).await;
+            }
         }
+    }
+
+    async fn add_holders(&self, session: &Session, listed: &[NodeRun]) -> Vec<StoreId> {
+        let stores = self.ask_other_stores(&mailboxes_of(session), listed).await;
+        let mut delivery = session.delivery.lock();
+        for (store, held) in &stores {
+            for mailbox in convert::mailboxes_from(held) {
+                delivery.add_holder(Some(&Location::Store(store.clone())), session.kind_of(&mailbox));
+            }
+        }
+        stores.into_iter().map(|(store, _)| store).collect()
     }
 
     /// Finds a new session's holders in all federated clusters, whose replies may include the first blobs. Returns true
@@ -153,10 +108,11 @@ impl Nodes {
         are_all.then_some(held.complete)
     }
 
-    /// Answers a federated cluster's request for the holders of these mailboxes in this cluster.
+    /// Returns the holders of these mailboxes in this cluster, and whether no other store can have blobs for them.
     pub async fn holders_in_cluster(&self, mailboxes: &[MailboxKey]) -> MailHeld {
-        let saw_all = self.sees_all_blobs();
-        let mut stores = self.ask_other_stores(mailboxes, &self.listed_for(mailboxes).await).await;
+        let (roll, listed) = (&self.context.cluster.roll, self.all_nodes_with(mailboxes).await);
+        let saw_all = roll.now().is_complete();
+        let mut stores = self.ask_other_stores(mailboxes, &listed).await;
         // Read this node's store last. Other nodes that share it announce new blobs only once they have confirmed the
         // subscription, which the call above waits for.
         let here = self.store.with_blobs(mailboxes).await;
@@ -166,42 +122,35 @@ impl Nodes {
             holders: holders
                 .map(|(store, mailboxes)| MailHolder { store: store.to_string(), mailboxes, pages: Vec::new() })
                 .collect(),
-            complete: saw_all && self.sees_all_blobs(),
+            complete: saw_all && roll.now().is_complete(),
             ..MailHeld::default()
         }
     }
 
-    /// Returns the nodes that the index lists as having blobs for these mailboxes.
-    async fn listed_for(&self, mailboxes: &[MailboxKey]) -> Vec<NodeRun> {
-        let index = &self.context.cluster.index;
-        join_all(mailboxes.iter().map(|mailbox| index.nodes_with(Topic::Blobs, (*mailbox).into()))).await.concat()
+    async fn all_nodes_with(&self, mailboxes: &[MailboxKey]) -> Vec<NodeRun> {
+        let keys = mailboxes.iter().map(|mailbox| (*mailbox).into()).collect();
+        self.context.cluster.index.all_nodes_with(Topic::Blobs, keys).await
     }
 
     /// Asks the stores of the `listed` nodes which of the mailboxes they have blobs for. Returns each store with its
     /// encoded list of mailboxes.
     async fn ask_other_stores(&self, mailboxes: &[MailboxKey], listed: &[NodeRun]) -> Vec<(StoreId, Bytes)> {
-        let all = convert::mailboxes(mailboxes);
-        let question = Body::MailHolds(MailHolds { mailboxes: all.clone(), with_pages: false });
+        let all = &convert::mailboxes(mailboxes);
+        let question = &Body::MailHolds(MailHolds { mailboxes: all.clone(), with_pages: false });
 
         // All nodes that write to a store must find the subscription before that store is asked or read.
         self.confirm_subscriptions().await;
-        let replies = self.context.cluster.ask_stores_of(listed, &question, NODE_TIMEOUT).await;
-        let held = replies.into_iter().map(|(store, reply)| match reply {
-            Ok(reply::Body::MailHeld(held)) => (store, held.mailboxes),
-            // Without an answer, assume that the store has blobs for all the mailboxes.
-            _ => (store, all.clone()),
+        let roll = self.context.cluster.roll.call(Whom::StoresOf(listed), |to| async move {
+            match self.ask(&to, question.clone()).await {
+                Ok(reply::Body::MailHeld(held)) => Ok(held.mailboxes),
+                // Without an answer, assume that the store has blobs for all the mailboxes. Reading them then tells.
+                _ => Ok(all.clone()),
+            }
         });
-        held.collect()
+        roll.await.answered.into_iter().filter_map(|(target, held)| Some((target.store()?.clone(), held))).collect()
     }
 }
 
 fn mailboxes_of(session: &Session) -> SmallVec<[MailboxKey; 2]> {
     [Some(session.blobs), session.device].into_iter().flatten().collect()
-}
-
-fn add_holder(session: &Session, location: &Location, mailboxes: &Bytes) {
-    let mut delivery = session.delivery.lock();
-    for mailbox in convert::mailboxes_from(mailboxes) {
-        delivery.add_holder(Some(location), session.kind_of(&mailbox));
-    }
 }

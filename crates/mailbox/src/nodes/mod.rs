@@ -30,11 +30,9 @@ mod subscribe;
 mod subscriptions;
 mod windows;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::context::Context;
@@ -48,10 +46,10 @@ use waystation_domain::mailbox::MailboxKey;
 pub use ack_batches::MAX_ACK_BATCH;
 pub use blobs::Unreadable;
 use callers::Reads;
-pub use client::{Ack, AckResult, CLUSTER_TIMEOUT, Confirmed, NODE_TIMEOUT, ack_result, expect_done, unexpected_reply};
+pub use client::{Ack, AckResult, CLUSTER_TIMEOUT, NODE_TIMEOUT, ack_result, expect_done, unexpected_reply};
 pub use clocks::Reading;
 use clocks::{ClockOffset, Readings};
-pub use holders::{Losses, MAX_HOLDERS};
+pub use holders::MAX_HOLDERS;
 use lookups::Lookups;
 use page_sizes::PageSizes;
 pub use page_sizes::{MIN_PAGE_BYTES, PAGE_TIME};
@@ -67,9 +65,8 @@ pub struct Nodes {
     callers: Subscriptions,
     /// Whether subscriptions of callers have ended that may still be listed in the index.
     has_void_listings: AtomicBool,
-    /// All nodes whose disks may have blobs, whether they are live or not.
-    expected: Mutex<BTreeSet<NodeId>>,
-    losses: Mutex<Losses>,
+    /// See [`MailboxService::set_returned`](crate::MailboxService::set_returned).
+    pub has_returned: AtomicBool,
     /// Permits for the bytes of inline blobs that wait for a look-up.
     inlining: Arc<Semaphore>,
     /// The number of view changes so far.
@@ -91,8 +88,7 @@ impl Nodes {
             store,
             callers: Subscriptions::new(),
             has_void_listings: AtomicBool::new(false),
-            expected: Mutex::default(),
-            losses: Mutex::default(),
+            has_returned: AtomicBool::new(false),
             inlining: Arc::new(Semaphore::new(blobs::MAX_INLINING_BYTES)),
             views: AtomicU64::default(),
             lookups: Lookups::default(),

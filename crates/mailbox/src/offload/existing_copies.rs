@@ -4,8 +4,9 @@
 use futures::future::try_join_all;
 
 use super::Offload;
-use crate::nodes::{NODE_TIMEOUT, convert};
+use crate::nodes::convert;
 use waystation_cluster::proto::{MailCopies, MailKnown, MailStanding, MailStandings, frame::Body, reply};
+use waystation_cluster::roll::Whom;
 use waystation_domain::clock::Millis;
 use waystation_domain::mailbox::{BlobId, MailboxKey, MessageKey};
 use waystation_store::{CopyState, MAX_MESSAGES, StoreError};
@@ -41,8 +42,8 @@ impl Offload {
                 mailboxes: messages.iter().flat_map(|(mailbox, _)| mailbox.0).collect(),
                 messages: messages.iter().map(|(_, message)| convert::message(*message)).collect(),
             };
-            for (_, answer) in self.context.cluster.ask_stores(&Body::MailCopies(copies), NODE_TIMEOUT).await {
-                let Ok(reply::Body::MailStandings(answer)) = answer else { continue };
+            for (_, answer) in self.nodes.ask_all(Whom::Stores, &Body::MailCopies(copies)).await.answered {
+                let reply::Body::MailStandings(answer) = answer else { continue };
                 for (number, standing) in numbers.iter().zip(&answer.standings) {
                     existing[*number] = existing[*number].max(ExistingCopies::of(standing));
                 }

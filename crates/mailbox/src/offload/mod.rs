@@ -239,6 +239,13 @@ impl Offload {
         self.settings.refuse.map(|_| self.settings.threshold)
     }
 
+    /// Returns the storage use that the other nodes and the federated clusters have last reported.
+    pub fn reported_uses(&self) -> Vec<u64> {
+        let nodes = self.nodes.others().into_iter().filter_map(|node| (self.gossiped)(&node));
+        let clusters = self.context.federation().into_iter().flat_map(|it| it.storage_capacities());
+        nodes.chain(clusters.map(|(_, capacity)| capacity)).map(|capacity| capacity.used).collect()
+    }
+
     async fn capacity(&self) -> Result<StorageCapacity, StoreError> {
         Ok(StorageCapacity { used: self.store.blobs.usage().await?.bytes, max: self.context.quota().total_bytes })
     }

@@ -46,7 +46,8 @@ impl Offload {
                 after = oldest.next;
                 if after.is_none() {
                     self.store.moves.set_changed();
-                    return self.acks.forget_former_store().await;
+                    let cluster = &self.context.cluster;
+                    return cluster.roll.seen.forget(&(&cluster.me.node).into()).await;
                 }
             }
         })

@@ -110,7 +110,8 @@ impl Offload {
         let mut neighbours = join_all(asked).await;
         // Blobs go from a disk into memory only if an operator removes the last disk of the cluster.
         let is_volatile = |it: &Option<Neighbour>| it.as_ref().is_some_and(|(to, _)| to.room.is_volatile);
-        let is_last_disk = here.is_none() && self.nodes.sees_all_stores() && neighbours.iter().all(is_volatile);
+        let is_last_disk =
+            here.is_none() && self.context.cluster.roll.now().absent.is_empty() && neighbours.iter().all(is_volatile);
         neighbours.retain(|it| !is_volatile(it) || !self.context.is_durable || is_last_disk);
         let has_room = |(to, _): &Neighbour| to.room.used < to.room.limit;
         neighbours.into_iter().flatten().filter(has_room).collect()

@@ -12,6 +12,7 @@ use super::{Offload, Unmovable, codec, span};
 use crate::nodes::convert;
 use crate::purges::Subject;
 use crate::span::Timer;
+use waystation_cluster::index::Topic;
 use waystation_cluster::proto::{MailMoveOutcome, MailMoved, MailMoving};
 use waystation_domain::clock::Millis;
 use waystation_domain::mailbox::{BlobId, BlobPosition, MailboxKey, Quota, QuotaExceeded, Stamp, Usage, charge};
@@ -92,7 +93,9 @@ impl Offload {
             .into_iter()
             .zip(outcomes)
             .map(|(id, (outcome, there))| {
-                if !matches!(outcome, MailMoveOutcome::Taken | MailMoveOutcome::Done) {
+                if outcome == MailMoveOutcome::Taken {
+                    self.store.moves.arrived.fetch_add(1, Ordering::Relaxed);
+                } else if outcome != MailMoveOutcome::Done {
                     count(&metrics.refused_here, reason(outcome));
                 }
                 let there = there.map(|there| Bytes::copy_from_slice(&there.to_bytes())).unwrap_or_default();
@@ -242,7 +245,6 @@ impl Offload {
         };
         Ok(match imported {
             Import::Stored => {
-                self.store.moves.arrived.fetch_add(1, Ordering::Relaxed);
                 // The blob may be older than those that the next run would skip.
                 [&self.passed, &self.unmovable].iter().for_each(|skipped| *skipped.lock() = Unmovable::default());
                 self.context.metrics.offload.blobs_received.inc();
@@ -282,6 +284,7 @@ impl Offload {
             self.context.count_blobs(0, deleted.await?.iter().flatten().count() as u64);
             return Ok(None);
         }
+        self.store.list(Topic::Blobs, mailbox);
         self.delivery.blob_stored(mailbox, BlobPosition { id, ..position }, true);
         Ok(Some(imported))
     }

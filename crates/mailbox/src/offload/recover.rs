@@ -24,7 +24,7 @@ impl Offload {
             }
             let is_gone = match &entry.target {
                 Target::Cluster(cluster) => self.context.federation().is_some_and(|it| !it.knows(cluster)),
-                Target::Store(store) => !self.store.other_stores().await?.contains(store),
+                Target::Store(store) => !self.context.cluster.roll.seen.stores().await?.contains(store),
             };
             if is_gone {
                 // The node that has the lease may know the cluster, and wait for its answer.
@@ -44,7 +44,7 @@ impl Offload {
     }
 
     pub(super) fn is_reachable(&self, target: &Target) -> bool {
-        target.store() != Some(&self.context.cluster.store) && self.acks.is_reachable(target)
+        target.store() != Some(&self.context.cluster.store) && self.context.cluster.roll.route(target).is_some()
     }
 
     /// Recovers all journal entries of a target until it stops answering. Blobs that are still here are offered to it

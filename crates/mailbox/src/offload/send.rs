@@ -10,7 +10,7 @@ use super::select::may_move;
 use super::{Devices, Offload, codec, span};
 use crate::ClusterName;
 use crate::local_store::{LeaseGuard, Target};
-use crate::nodes::convert;
+use crate::nodes::{Remote, convert};
 use crate::purges::Subject;
 use crate::span::Timer;
 use waystation_cluster::proto::{MailMoveOutcome, MailMoved, MailMoving};
@@ -18,6 +18,7 @@ use waystation_domain::ids::StoreId;
 use waystation_domain::mailbox::{BlobId, charge};
 use waystation_domain::offload::StorageCapacity;
 use waystation_observe::metrics::count;
+use waystation_platform::time;
 use waystation_store::{ForwardResult, ForwardedBlob, StoreError, TransferBlob};
 
 /// Timeout for an offer for which no other blobs wait.
@@ -158,6 +159,8 @@ impl Offload {
     /// Returns the answers of another store of this cluster, or none at all.
     async fn send_to_store(&self, store: &StoreId, transfer: Transfer<'_>, moving: Vec<MailMoving>) -> Vec<MailMoved> {
         let Some(node) = self.nodes.node_of(store) else { return Vec::new() };
+        let clock = self.nodes.clock(&Remote::Node(node.clone()), None).await;
+        let begun_there = clock.map(|clock| time::now().shifted(clock.offset.low()));
         let (blobs, timer) = (transfer.blobs, Timer::start());
         let answers =
             self.context.cluster.links.move_to(&node, moving, transfer.timeout).await.unwrap_or_else(|error| {
@@ -166,7 +169,10 @@ impl Offload {
             });
         span::sent(timer, "node", node.node.as_str(), blobs, &answers);
         let taken = blobs.iter().zip(&answers).filter(|(_, answer)| answer.outcome() == MailMoveOutcome::Taken);
-        taken.for_each(|(blob, _)| self.store.moves.add(blob.mailbox, store));
+        for (blob, _) in taken {
+            self.store.moves.add(blob.mailbox, store);
+            self.store.moves.departures.lock().extend(begun_there.iter().map(|at| (node.clone(), *at)));
+        }
         answers
     }
 

@@ -15,11 +15,10 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, try_join_all};
 use hex::FromHex;
 
-use super::send::Confirmations;
-use super::{PurgeError, Purges, Subject, covers};
+use super::{PurgeError, Purged, Purges, Subject, covers};
 use waystation_cluster::belongings;
 use waystation_cluster::proto::MailPurge;
-use waystation_cluster::remote::Remote;
+use waystation_cluster::roll::Roll;
 use waystation_crypto::identity::ClientId;
 use waystation_domain::clock::Millis;
 use waystation_domain::mailbox::MailboxKey;
@@ -36,29 +35,21 @@ pub struct Erased {
     pub names: u64,
     /// The number of deleted blobs and messages between devices.
     pub blobs: u64,
-    /// The live nodes and the federated clusters that have not confirmed it.
-    pub unconfirmed: BTreeSet<String>,
+    /// The stores and federated clusters that may still have some of the data.
+    pub roll: Roll,
 }
 
 impl Erased {
-    fn add(&mut self, confirmed: &Confirmations, expected: &[Remote]) {
-        self.blobs += confirmed.deleted;
-        let missing = expected.iter().filter(|remote| !confirmed.remotes.contains(remote));
-        self.unconfirmed.extend(missing.filter_map(|remote| match remote {
-            Remote::Node(run) => Some(run.node.to_string()),
-            Remote::Cluster(name) => Some(name.to_string()),
-            Remote::Caller(_) => None,
-        }));
+    fn and(mut self, (deleted, roll): (u64, Roll<Purged>)) -> Self {
+        self.roll.add_missing(roll);
+        Self { blobs: self.blobs.saturating_add(deleted), ..self }
     }
 }
 
 impl Purges {
     /// Purges one mailbox, and reports like an erasure who has not confirmed that.
     pub async fn purge_for_operator(self: &Arc<Self>, mailbox: MailboxKey) -> Result<Erased, PurgeError> {
-        let expected: Vec<_> = self.clusters().chain(self.other_stores()).collect();
-        let mut purged = Erased::default();
-        purged.add(&self.purge_everywhere(Subject::Mailbox(mailbox).purge()).await?, &expected);
-        Ok(purged)
+        Ok(Erased::default().and(self.purge_everywhere(Subject::Mailbox(mailbox).purge()).await?))
     }
 
     /// Erases the data under a name. If the name is a public key, pass it as `key` too, which also erases the data
@@ -79,16 +70,13 @@ impl Purges {
         }
         let (others, own) = (subjects_of(&others), [Subject::Mailbox(MailboxKey::blobs(name)), Subject::Devices(name)]);
         let epoch = self.next_epoch(&[&others[..], &own].concat()).await?;
-        let stores = self.other_stores();
-        let expected: Vec<_> = self.clusters().chain(stores).collect();
         let mut erased = Erased { names: bound.len() as u64, ..Erased::default() };
         // The key comes last, so that no store has to find the names that this one knows.
         for some in others.chunks(PARALLEL).chain([&own[..]]).collect::<Vec<_>>() {
             let erase =
                 |subject: &Subject<'_>| self.purge_everywhere(MailPurge { epoch, erases: true, ..subject.purge() });
-            for confirmed in try_join_all(some.iter().map(erase).collect::<Vec<_>>()).await? {
-                erased.add(&confirmed, &expected);
-            }
+            erased =
+                try_join_all(some.iter().map(erase).collect::<Vec<_>>()).await?.into_iter().fold(erased, Erased::and);
         }
         Ok(erased)
     }

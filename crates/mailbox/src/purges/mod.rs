@@ -33,7 +33,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use self::send::Confirmations;
 use super::author;
 use super::context::Context;
 use super::local_store::{LocalStore, SWEEP};
@@ -41,6 +40,7 @@ use super::nodes::Nodes;
 use waystation_cluster::proto::{MailAuthor, MailPurge};
 use waystation_cluster::purges::PURGES;
 pub use waystation_cluster::purges::Subject;
+use waystation_cluster::roll::{Roll, Whom};
 use waystation_domain::clock::Millis;
 use waystation_domain::mailbox::MailboxKey;
 use waystation_domain::principal::Principal;
@@ -125,7 +125,7 @@ impl Purges {
         if author::is_void(&self.context, author.as_ref()).await? {
             return Ok(0);
         }
-        Ok(self.purge_everywhere(MailPurge { author, ..subject.purge() }).await?.deleted)
+        Ok(self.purge_everywhere(MailPurge { author, ..subject.purge() }).await?.0)
     }
 
     /// Returns the epoch for a new purge. It exceeds all known epochs of the subjects, so that it differs from each of
@@ -139,8 +139,9 @@ impl Purges {
     }
 
     /// Dates a new purge, gives it an epoch unless it has one, applies it here, and sends it to all other stores and
-    /// federated clusters. Fails if a store has not confirmed the purge and it cannot be recorded.
-    async fn purge_everywhere(self: &Arc<Self>, mut purge: MailPurge) -> Result<Confirmations, PurgeError> {
+    /// federated clusters. Returns the number of deleted blobs, and the roll. Fails if a store has not confirmed the
+    /// purge and it cannot be recorded.
+    async fn purge_everywhere(self: &Arc<Self>, mut purge: MailPurge) -> Result<(u64, Roll<Purged>), PurgeError> {
         purge.until_ms = time::now().0;
         // Fix the cutoff now, as the other nodes will. Blobs that arrive later must survive, because their senders are
         // told `Stored`.
@@ -149,15 +150,9 @@ impl Purges {
             purge.epoch = self.next_epoch(Subject::of(&purge).as_slice()).await?;
         }
         let here = self.apply(&MailPurge { your_until_ms, ..purge.clone() }).await?;
-        let elsewhere = self.purge_at(self.nodes.remotes().collect(), &purge, Duration::ZERO).await;
-        self.pass_on_through_clusters(&purge, &elsewhere);
-        if !here.is_safe {
-            let is_everywhere = self.clusters().all(|cluster| elsewhere.remotes.contains(&cluster));
-            if !is_everywhere || !self.all_stores_confirmed(&elsewhere).await? {
-                return Err(PurgeError::NotKept);
-            }
-        }
-        Ok(Confirmations { deleted: here.deleted.saturating_add(elsewhere.deleted), ..elsewhere })
+        let roll = self.purge_at(Whom::All, &purge, Duration::ZERO).await;
+        let Purged { deleted, is_safe } = self.add_up(here, &roll).await?;
+        if is_safe { Ok((deleted, roll)) } else { Err(PurgeError::NotKept) }
     }
 
     /// Answers a `MailPurge` without a mailbox, which is a request for a time. It asks for this node's clock if it has

@@ -146,7 +146,7 @@ impl Purges {
     /// have served purges without it. If it does not hear them now, that is probably because it is short of CPU time.
     pub(super) fn awaits_others(&self, declared_dead_at: Option<Millis>, now: Millis) -> bool {
         let is_open = |at: Millis| at.0 > self.compared_at.load(Ordering::Relaxed) && now.since(at) < REJOIN_TIMEOUT;
-        declared_dead_at.is_some_and(is_open) && !self.nodes.sees_all_stores()
+        declared_dead_at.is_some_and(is_open) && !self.context.cluster.roll.now().absent.is_empty()
     }
 
     /// Waits for one store's purges. A silent node may only be slow, so it is left out only if this store `has_one`
@@ -209,7 +209,8 @@ impl Other for Exchange<'_> {
         for some in rows.chunks(PARALLEL) {
             // Read the receiver's clock once, so that these purges all find the reading cached.
             purges.nodes.clock(to, None).await?;
-            let pass_on = !purges.clusters().all(|one| purges.nodes.is_live(&one));
+            let pass_on =
+                !purges.context.all_clusters().into_iter().all(|one| purges.nodes.is_live(&Remote::Cluster(one)));
             let asked = some.iter().map(|(_, record)| async move {
                 for purge in records::decode(&record.value) {
                     purges.send(to, None, &MailPurge { pass_on, ..purge }).await?;

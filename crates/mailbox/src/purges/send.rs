@@ -18,6 +18,7 @@ use crate::author;
 use crate::nodes::{CLUSTER_TIMEOUT, Reading, Remote, expect_done};
 use waystation_cluster::links::AskError;
 use waystation_cluster::proto::{MailPurge, frame::Body};
+use waystation_cluster::roll::{DOWN, Roll, Whom};
 use waystation_domain::clock::Millis;
 use waystation_domain::ids::StoreId;
 use waystation_platform::backoff::Backoff;
@@ -38,80 +39,63 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::fro
 /// If this node cannot reach all other nodes, it asks this many of the reachable ones to forward the purge.
 const FORWARDERS: usize = 2;
 
-/// The receivers that have confirmed a purge, and the number of blobs that they have deleted.
-#[derive(Debug, Default)]
-pub(super) struct Confirmations {
-    pub deleted: u64,
-    pub remotes: Vec<Remote>,
-}
-
 impl Purges {
     /// Applies a purge from a federated cluster on all nodes of this one, and forwards it to the other clusters if
     /// the sender cannot reach them all.
     pub async fn apply_in_cluster(self: &Arc<Self>, purge: &MailPurge) -> Result<Purged, StoreError> {
-        let now = time::now();
-        let others = if purge.pass_on { self.nodes.remotes().collect() } else { self.other_stores() };
+        let (now, whom) = (time::now(), if purge.pass_on { Whom::All } else { Whom::Stores });
         let purge = MailPurge { until_ms: purge.until_ms.min(now.0), pass_on: false, ..purge.clone() };
         let here = self.apply(&purge).await?;
         if author::is_void(&self.context, purge.author.as_ref()).await? {
             return Ok(here);
         }
-        let elsewhere = match purge.your_until_ms {
-            0 => self.repeat_at(others, &purge).await,
-            cutoff => {
-                let age = now.since(Millis(cutoff));
-                self.purge_at(others, &MailPurge { your_until_ms: 0, ..purge }, age).await
-            }
+        let roll = match purge.your_until_ms {
+            0 => self.repeat_at(whom, &purge).await,
+            cutoff => self.purge_at(whom, &MailPurge { your_until_ms: 0, ..purge }, now.since(Millis(cutoff))).await,
         };
+        let purged = self.add_up(here, &roll).await?;
         // The operator is told that an erasure is done, so it is not enough that the other stores will get it later.
-        let is_everywhere =
-            || self.nodes.sees_all_stores() && self.other_stores().iter().all(|node| elsewhere.remotes.contains(node));
-        let is_safe =
-            (here.is_safe || self.all_stores_confirmed(&elsewhere).await?) && (!purge.erases || is_everywhere());
-        Ok(Purged { deleted: here.deleted + elsewhere.deleted, is_safe })
+        Ok(Purged { is_safe: purged.is_safe && (!purge.erases || roll.is_complete()), ..purged })
     }
 
-    /// Sends a new purge to the given receivers, and returns the confirmations that arrive in time.
-    /// `age` is how long the client has already been waiting.
-    pub(super) async fn purge_at(self: &Arc<Self>, to: Vec<Remote>, purge: &MailPurge, age: Duration) -> Confirmations {
+    /// Adds the results of other stores to that of this one. A purge that is not recorded here is safe only if it is
+    /// owed to nobody.
+    pub(super) async fn add_up(&self, here: Purged, roll: &Roll<Purged>) -> Result<Purged, StoreError> {
+        let deleted = roll.answers().fold(here.deleted, |sum, purged| sum.saturating_add(purged.deleted));
+        Ok(Purged { deleted, is_safe: here.is_safe || self.context.cluster.roll.owed(roll).await?.is_empty() })
+    }
+
+    /// Sends a new purge, and returns the answers that arrive in time. `age` is how long the client has already been
+    /// waiting.
+    pub(super) async fn purge_at(self: &Arc<Self>, whom: Whom<'_>, purge: &MailPurge, age: Duration) -> Roll<Purged> {
         let deadline = Instant::now() + CUTOFF_TIMEOUT.saturating_sub(age);
-        let asked = to.iter().map(|remote| {
+        let ask = |remote: Remote| {
             // A cluster needs two long round trips, and one lost packet can double each of them.
             let timeout = if matches!(remote, Remote::Cluster(_)) { CLUSTER_TIMEOUT } else { PURGE_TIMEOUT };
-            let (this, remote, purge, (sender, answer)) =
-                (self.clone(), remote.clone(), purge.clone(), oneshot::channel());
+            let (this, purge, (sender, answer)) = (self.clone(), purge.clone(), oneshot::channel());
             // The task continues after the client has its answer. If this node restarts, the other node gets the purge
             // on the next link.
             self.context.until_stopped(async move {
                 let _ = sender.send(this.retry_at(&remote, &purge, deadline).await);
             });
-            async move { tokio::time::timeout(timeout, answer).await.ok()?.ok()? }
-        });
-        let confirmations = Confirmations::of(&to, join_all(asked).await);
-        let is_node = |remote: &&Remote| matches!(remote, Remote::Node(_));
-        if to.iter().filter(is_node).any(|node| !confirmations.remotes.contains(node)) {
-            let forwarders = confirmations.remotes.iter().filter(is_node).take(FORWARDERS).cloned().collect();
-            self.send_in_background(forwarders, MailPurge { pass_on: true, ..purge.clone() });
-        }
-        confirmations
+            async move { tokio::time::timeout(timeout, answer).await?.ok().flatten().ok_or(AskError::Broken) }
+        };
+        let roll = self.context.cluster.roll.call(whom, ask).await.doubting(|purged| !purged.is_safe);
+        // Other nodes may reach a live node that this one does not, and other clusters any cluster.
+        let confirmed = roll.answered.iter().filter(|(_, purged)| purged.is_safe);
+        let confirmed = confirmed.filter_map(|(target, _)| self.context.cluster.roll.route(target));
+        let (mut nodes, mut clusters): (Vec<_>, Vec<_>) = confirmed.partition(|it| matches!(it, Remote::Node(_)));
+        let misses_node = roll.absent.iter().any(|(target, why)| target.store().is_some() && *why != DOWN);
+        nodes.truncate(if misses_node { FORWARDERS } else { 0 });
+        clusters.retain(|_| roll.missing().iter().any(|target| target.store().is_none()));
+        self.send_in_background([nodes, clusters].concat(), MailPurge { pass_on: true, ..purge.clone() });
+        roll
     }
 
     /// Forwards a purge to all other stores, on behalf of a node that could not reach them all.
     pub fn pass_on(self: &Arc<Self>, purge: MailPurge) {
-        self.send_in_background(self.other_stores(), MailPurge { pass_on: false, your_until_ms: 0, ..purge });
-    }
-
-    /// Asks the clusters that have confirmed a new purge to forward it, if another cluster has not confirmed it.
-    pub(super) fn pass_on_through_clusters(self: &Arc<Self>, purge: &MailPurge, confirmations: &Confirmations) {
-        let (reached, missed): (Vec<_>, Vec<_>) = self.clusters().partition(|one| confirmations.remotes.contains(one));
-        if !missed.is_empty() {
-            self.send_in_background(reached, MailPurge { pass_on: true, ..purge.clone() });
-        }
-    }
-
-    /// All federated clusters, whether their link is up or not.
-    pub(super) fn clusters(&self) -> impl Iterator<Item = Remote> {
-        self.context.all_clusters().into_iter().map(Remote::Cluster)
+        let nodes = self.nodes.other_stores().into_iter().map(|(_, run)| Remote::Node(run)).collect();
+        self.send_in_background(nodes, MailPurge { pass_on: false, your_until_ms: 0, ..purge });
     }
 
     pub(super) fn send_in_background(self: &Arc<Self>, to: Vec<Remote>, purge: MailPurge) {
@@ -124,19 +108,18 @@ impl Purges {
 
     /// Forwards a purge that a federated cluster has repeated, with one attempt for each receiver. Repeated purges come
     /// by the thousand, so a receiver that fails gets a full resync instead of one retry task for each purge.
-    async fn repeat_at(&self, to: Vec<Remote>, purge: &MailPurge) -> Confirmations {
-        let asked = to.iter().map(|remote| async move {
-            let answer = tokio::time::timeout(PURGE_TIMEOUT, self.send(remote, None, purge)).await;
-            let answer = answer.ok().and_then(Result::ok);
-            if answer.is_none() && self.nodes.is_live(remote) {
+    async fn repeat_at(&self, whom: Whom<'_>, purge: &MailPurge) -> Roll<Purged> {
+        let ask = |remote: Remote| async move {
+            let answer = tokio::time::timeout(PURGE_TIMEOUT, self.send(&remote, None, purge)).await;
+            if !matches!(answer, Ok(Ok(_))) && self.nodes.is_live(&remote) {
                 match remote {
-                    Remote::Cluster(_) => self.nodes.pending.purges.request(remote.clone()),
-                    _ => self.nodes.pending.link_up(remote.clone()),
+                    Remote::Cluster(_) => self.nodes.pending.purges.request(remote),
+                    _ => self.nodes.pending.link_up(remote),
                 }
             }
-            answer
-        });
-        Confirmations::of(&to, join_all(asked).await)
+            answer?
+        };
+        self.context.cluster.roll.call(whom, ask).await.doubting(|purged| !purged.is_safe)
     }
 
     /// Sends a new purge, and retries until the receiver confirms it. The receiver's cutoff is used only if it is
@@ -197,32 +180,6 @@ impl Purges {
     async fn ask(&self, to: &Remote, store: Option<&StoreId>, purge: MailPurge) -> Result<Purged, AskError> {
         let done = expect_done(self.nodes.ask_store(to, store, Body::MailPurge(purge)).await?)?;
         Ok(Purged { deleted: done.count, is_safe: !done.yes })
-    }
-
-    pub(super) fn other_stores(&self) -> Vec<Remote> {
-        self.nodes.other_stores().into_iter().map(|(_, run)| Remote::Node(run)).collect()
-    }
-
-    /// Whether every other store of this cluster that may have blobs has confirmed the purge. This includes stores that
-    /// were seen recently but have no live node.
-    pub(super) async fn all_stores_confirmed(&self, confirmations: &Confirmations) -> Result<bool, StoreError> {
-        let store_of = |remote: &Remote| match remote {
-            Remote::Node(run) => self.nodes.store_of(&run.node),
-            Remote::Cluster(_) | Remote::Caller(_) => None,
-        };
-        let confirmed: Vec<_> = confirmations.remotes.iter().filter_map(store_of).collect();
-        Ok(self.store.other_stores().await?.iter().all(|store| confirmed.contains(store)))
-    }
-}
-
-impl Confirmations {
-    fn of(asked: &[Remote], answers: Vec<Option<Purged>>) -> Self {
-        let mut all = Self::default();
-        for (remote, answer) in asked.iter().zip(answers) {
-            all.deleted = all.deleted.saturating_add(answer.map_or(0, |purged| purged.deleted));
-            all.remotes.extend(answer.filter(|purged| purged.is_safe).map(|_| remote.clone()));
-        }
-        all
     }
 }
 

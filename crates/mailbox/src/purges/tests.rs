@@ -12,6 +12,7 @@ use crate::context::tests::{bind, context};
 use crate::nodes::convert;
 use crate::parts::Parts;
 use waystation_cluster::purges::PurgeHandler;
+use waystation_cluster::roll::Expected;
 use waystation_domain::mailbox::attachment::OwnerHash;
 use waystation_domain::mailbox::{MessageKey, Quota, SenderKey};
 use waystation_store::testing::Hooks;
@@ -251,10 +252,10 @@ async fn an_erasure_finds_all_names_of_a_key_without_reading_those_of_other_user
 
 #[tokio::test]
 async fn a_node_that_was_declared_dead_waits_a_minute_for_the_others_unless_it_has_their_purges() {
-    let Parts { purges, nodes, .. } = Node::new().parts;
+    let Parts { purges, context, .. } = Node::new().parts;
     let waits_after = |seconds: u64| purges.awaits_others(Some(Millis(1_000)), Millis(1_000 + seconds * 1_000));
     assert!(!waits_after(0), "no other node has a store");
-    nodes.expect(["other".parse().unwrap()].into());
+    context.cluster.roll.expect(Expected { nodes: ["other".parse().unwrap()].into(), ..Expected::default() });
     assert_eq!([waits_after(59), waits_after(60), purges.awaits_others(None, Millis(0))], [true, false, false]);
     purges.compared_at.store(1_000, Ordering::Relaxed);
     assert!(!waits_after(0));

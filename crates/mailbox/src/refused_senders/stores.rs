@@ -2,15 +2,14 @@
 //! blobs of that sender. A store that is down keeps its blobs, and the recipient gets them when it returns.
 
 use bytes::Bytes;
-use futures::future::join_all;
 
 use super::{RefusedSenders, names_at};
 use crate::author;
 use crate::local_store::{BlobHeader, Receipt};
-use crate::nodes::{NODE_TIMEOUT, Remote, convert};
-use waystation_cluster::links::AskError;
+use crate::nodes::convert;
 use waystation_cluster::proto::{MailSender, MailSenderFound, RefusedSender, frame::Body, reply};
 use waystation_cluster::replicated_records::{SharedKind, lists::List};
+use waystation_cluster::roll::Whom;
 use waystation_config::Service;
 use waystation_domain::mailbox::{MailboxKey, SenderKey};
 use waystation_domain::principal::Principal;
@@ -23,13 +22,7 @@ const PAGE: PageLimit = PageLimit { blobs: 64, bytes: 1 << 20 };
 impl RefusedSenders {
     /// Asks this cluster and, unless that has found the sender, all federated clusters.
     pub(super) async fn ask_everywhere(&self, request: &MailSender) -> MailSenderFound {
-        let found = self.ask_cluster(request).await;
-        if is_found(&found) {
-            return found;
-        }
-        let clusters = self.context.all_clusters();
-        let ask = async |cluster| self.nodes.ask(&Remote::Cluster(cluster), Body::MailSender(request.clone())).await;
-        join_all(clusters.into_iter().map(ask)).await.into_iter().fold(found, add_reply)
+        self.ask_further(Whom::Regions, request, self.ask_cluster(request).await).await
     }
 
     /// Asks this node's store and, unless that has found the sender, the other stores of this cluster.
@@ -38,12 +31,16 @@ impl RefusedSenders {
             self.context.store_failed("refused senders", &error);
             MailSenderFound { is_uncertain: true, ..MailSenderFound::default() }
         });
-        if is_found(&found) {
-            return found;
+        self.ask_further(Whom::Stores, request, found).await
+    }
+
+    async fn ask_further(&self, whom: Whom<'_>, request: &MailSender, known: MailSenderFound) -> MailSenderFound {
+        if is_found(&known) {
+            return known;
         }
-        let found = MailSenderFound { is_uncertain: found.is_uncertain || !self.nodes.sees_all_stores(), ..found };
-        let replies = self.context.cluster.ask_stores(&Body::MailSender(request.clone()), NODE_TIMEOUT).await;
-        replies.into_iter().map(|(_, reply)| reply).fold(found, add_reply)
+        let roll = self.nodes.ask_all(whom, &Body::MailSender(request.clone())).await;
+        let known = MailSenderFound { is_uncertain: known.is_uncertain || !roll.absent.is_empty(), ..known };
+        roll.answered.into_iter().map(|(_, reply)| reply).fold(known, add_reply)
     }
 
     /// Deletes this store's blobs of all senders whom a mailbox refuses.
@@ -166,11 +163,11 @@ fn is_found(found: &MailSenderFound) -> bool {
     found.sender.len() == size_of::<SenderKey>() || found.is_anonymous
 }
 
-fn add_reply(known: MailSenderFound, reply: Result<reply::Body, AskError>) -> MailSenderFound {
+fn add_reply(known: MailSenderFound, reply: reply::Body) -> MailSenderFound {
     match reply {
         _ if is_found(&known) => known,
-        Ok(reply::Body::MailSender(found)) if is_found(&found) => found,
-        Ok(reply::Body::MailSender(found)) if !found.is_uncertain => known,
+        reply::Body::MailSender(found) if is_found(&found) => found,
+        reply::Body::MailSender(found) if !found.is_uncertain => known,
         _ => MailSenderFound { is_uncertain: true, ..known },
     }
 }

@@ -5,12 +5,13 @@ use super::{Handler, Server, ack_reply, busy, decode_holds, decode_known, done, 
 use crate::ClusterName;
 use crate::acks::Requester;
 use crate::local_store::Target;
-use crate::nodes::{Ack, Remote};
+use crate::nodes::{Ack, AckResult, Remote};
 use crate::purges::Subject;
 use crate::session::Location;
 use waystation_cluster::convert::principal_from;
 use waystation_cluster::federation_api::{Caller, FederationHandler};
 use waystation_cluster::proto::{Done, frame::Body, reply};
+use waystation_cluster::roll::Whom;
 use waystation_domain::ids::StoreId;
 use waystation_store::StoreError;
 
@@ -63,6 +64,7 @@ impl FederationHandler for Handler {
     fn cluster_up(&self, cluster: &ClusterName) {
         self.0.nodes.pending.link_up(Remote::Cluster(cluster.clone()));
         self.0.acks.send_owed_to(Target::Cluster(cluster.clone()));
+        self.0.attachments.link_up();
         self.0.offload.recover_soon();
     }
 
@@ -86,19 +88,19 @@ impl Server {
                 if self.acks.is_void(ack.author).await? {
                     return Ok(done(0));
                 }
-                let ask = || self.nodes.acknowledge_in_cluster(ack);
-                let (here, confirmed) = tokio::join!(
+                let ask = || self.nodes.acknowledge_in(Whom::Stores, ack);
+                let (here, roll) = tokio::join!(
                     self.acks.acknowledge(ack),
-                    self.acks.retry_after_pause(ask, |confirmed| confirmed.result.is_known())
+                    self.context.cluster.roll.retry_after_pause(ask, |roll| AckResult::of(roll).is_known())
                 );
-                let result = here?.and(confirmed.result);
+                let result = here?.and(AckResult::of(&roll));
                 // A caller that has disconnected does not get the confirmation, so it needs no tombstone from this
                 // cluster.
                 let tenant = self.context.federation().and_then(|federation| federation.tenant(caller));
                 if let Some(tenant) = tenant.filter(|_| !result.is_known()) {
                     // A node that cannot be reached may have a copy.
                     let by = Requester::Cluster(tenant);
-                    let unconfirmed = self.acks.unconfirmed(ack.mailbox, &confirmed, by).await?;
+                    let unconfirmed = self.acks.unconfirmed(ack.mailbox, &roll, by).await?;
                     if !unconfirmed.is_empty() {
                         self.acks.write_tombstone(ack, &unconfirmed).await?;
                     }

@@ -13,9 +13,10 @@ use tokio::sync::Semaphore;
 use self::gathering::Gathering;
 use super::access::AccessControl;
 use super::acks::Acks;
+use super::attachments::Attachments;
 use super::context::Context;
 use super::delivery::Delivery;
-use super::local_store::LocalStore;
+use super::local_store::{LocalStore, Target};
 use super::nodes::{Ack, AckResult, MAX_ACK_BATCH, Nodes, Remote, convert};
 use super::offload::Offload;
 use super::parts::Parts;
@@ -51,6 +52,7 @@ pub struct Server {
     purges: Arc<Purges>,
     acks: Arc<Acks>,
     refused: Arc<RefusedSenders>,
+    attachments: Arc<Attachments>,
     delivery: Arc<Delivery>,
     access: Arc<AccessControl>,
     offload: Arc<Offload>,
@@ -99,7 +101,8 @@ impl FrameHandler for Handler {
     }
 
     fn link_up(&self, node: &NodeRun) {
-        self.0.acks.link_up(node);
+        self.0.nodes.store_of(&node.node).into_iter().for_each(|store| self.0.acks.send_owed_to(Target::Store(store)));
+        self.0.attachments.link_up();
         self.0.delivery.retry_now.notify_waiters();
         self.0.offload.recover_soon();
         self.0.nodes.pending.link_up(Remote::Node(node.clone()));
@@ -107,7 +110,6 @@ impl FrameHandler for Handler {
 
     fn view_changed(&self, before: &View, now: &View) {
         self.0.nodes.keep(|run| now.is_live(run));
-        self.0.acks.view_changed(|run| now.is_live(run));
         // A node may have died between storing a blob and announcing it, or before it applied a purge.
         for store in now.stores_that_lost_a_node(before) {
             if *store == self.0.context.cluster.store {
@@ -139,7 +141,7 @@ impl MailboxHandler for Server {
 
 impl Server {
     pub fn new(parts: &Parts, access: Arc<AccessControl>, offload: Arc<Offload>) -> Arc<Self> {
-        let Parts { context, store, nodes, purges, acks, refused, delivery, .. } = parts.clone();
+        let Parts { context, store, nodes, purges, acks, refused, attachments, delivery, .. } = parts.clone();
         let permits = Arc::new(Semaphore::new(MAX_REQUESTS));
         let [holds, known] = [1, 2].map(|statements| Gathering::new(&context.supervisor, statements));
         Arc::new(Self {
@@ -149,6 +151,7 @@ impl Server {
             purges,
             acks,
             refused,
+            attachments,
             delivery,
             access,
             offload,

@@ -1,5 +1,6 @@
 //! The calls that move blobs and records to another store: offloading, moving into a database, and evacuation.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
@@ -10,6 +11,8 @@ use crate::offload::{Goal, Progress};
 use crate::parts::Parts;
 use waystation_cluster::federation_api::ClusterName;
 use waystation_cluster::proto::MailEntry;
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::NodeRun;
 use waystation_domain::mailbox::MailboxKey;
 use waystation_store::{Mailboxes, Record, StoreError};
 
@@ -45,8 +48,8 @@ impl MailboxService {
     /// When the store fails.
     pub fn move_record_in<'a>(&'a self, key: &'a Bytes, record: &'a Record) -> BoxFuture<'a, Result<bool, StoreError>> {
         Box::pin(async move {
-            let Parts { purges, acks, .. } = &self.inner.parts;
-            Ok(purges.move_in(key, record).await? || acks.move_in(key, record).await?)
+            let Parts { purges, context, .. } = &self.inner.parts;
+            Ok(purges.move_in(key, record).await? || context.cluster.roll.seen.move_in(key, record).await?)
         })
     }
 
@@ -92,6 +95,13 @@ impl MailboxService {
     #[must_use]
     pub fn arrived_blobs(&self) -> u64 {
         self.inner.parts.store.moves.arrived.load(Ordering::Relaxed)
+    }
+
+    /// Returns the nodes that have accepted blobs of this one since the last call, each with the time on its own clock
+    /// at which the last of these transfers began.
+    #[must_use]
+    pub fn take_departures(&self) -> BTreeMap<NodeRun, Millis> {
+        std::mem::take(&mut *self.inner.parts.store.moves.departures.lock())
     }
 
     /// Waits for the blobs that others are moving or posting here, deletes expired ones, and returns how many are left.

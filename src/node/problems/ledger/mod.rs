@@ -194,6 +194,7 @@ impl Ledger {
             if !run.shares_store {
                 let key = Key { node: node.clone(), topic: Topic::Run, at: run.run };
                 let state = if is_evacuated { State::Empty } else { State::Open };
+                let last_arrival = self.entries.get(&key).map_or(0, |entry| entry.last_arrival).max(last_arrival);
                 self.entries.insert(key, Entry { store, state, since: Millis(0), last_arrival });
             }
         }
@@ -248,6 +249,14 @@ impl Ledger {
             let is_continued = last_runs.get(&(key.node.clone(), entry.store)).is_some_and(|last| *last > key.at);
             !(is_continued && (entry.is_pending() || entry.state == State::Empty) && !is_live(key, live))
         });
+    }
+
+    /// Records that this node has moved blobs to a run, at a time on that run's clock. The run says so itself a moment
+    /// later, unless its disk dies first.
+    pub fn add_arrival(&mut self, node: NodeId, run: u64, at: Millis) {
+        if let Some(entry) = self.entries.get_mut(&Key { node, topic: Topic::Run, at: run }) {
+            entry.last_arrival = entry.last_arrival.max(at.0);
+        }
     }
 
     /// Records that a node has found damaged files.

@@ -84,7 +84,7 @@ async fn a_region_confirms_an_erasure_only_once_all_its_nodes_have_it() {
     };
     until_async("both regions confirm", is_confirmed).await;
     split(&regions[1]).await;
-    until("each node misses the other", || regions[1].iter().all(|it| !it.node().mailbox.absent_nodes().is_empty()))
+    until("each node misses the other", || regions[1].iter().all(|it| !it.node().cluster.roll.now().absent.is_empty()))
         .await;
     assert!(!is_confirmed().await);
     heal(&regions[1]).await;

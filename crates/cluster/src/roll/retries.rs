@@ -16,7 +16,7 @@ pub const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause between two retries.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Time for which an unresponsive node is asked only once in each fan-out, unless it answers.
+/// Time for which an unresponsive node is asked only once in each call, unless it answers.
 const UNRESPONSIVE_TTL: Duration = Duration::from_secs(300);
 
 /// Live nodes that did not answer despite retries.
@@ -25,20 +25,18 @@ pub struct Unresponsive(Mutex<HashMap<NodeRun, Instant>>);
 
 impl Unresponsive {
     fn add(&self, run: &NodeRun) {
-        self.0.lock().insert(run.clone(), Instant::now());
+        let mut nodes = self.0.lock();
+        nodes.retain(|_, since| since.elapsed() < UNRESPONSIVE_TTL);
+        nodes.insert(run.clone(), Instant::now());
     }
 
-    pub(super) fn contains(&self, run: &NodeRun) -> bool {
+    pub fn contains(&self, run: &NodeRun) -> bool {
         self.0.lock().get(run).is_some_and(|since| since.elapsed() < UNRESPONSIVE_TTL)
     }
 
     /// Removes a node that answers again.
     pub fn remove(&self, run: &NodeRun) {
         self.0.lock().remove(run);
-    }
-
-    pub fn keep(&self, is_live: impl Fn(&NodeRun) -> bool) {
-        self.0.lock().retain(|run, _| is_live(run));
     }
 
     /// Asks each of these stores, at the node that comes with it, until it answers. A store without a live node is not

@@ -1,4 +1,4 @@
-//! Prevents acknowledgments from being overlooked after this process was paused, for example by a suspended VM.
+//! Prevents stores from being overlooked after this process was paused, for example by a suspended VM.
 //!
 //! After two seconds of silence, the other nodes declare this node dead and close their links to it. When the process
 //! resumes, it serves waiting clients at once, while its view still lacks those nodes. It could then deliver a message
@@ -12,11 +12,11 @@ use std::time::Duration;
 use futures::FutureExt;
 use tokio::sync::Mutex;
 
-use super::Acks;
-use super::fan_out::{RETRY_TIMEOUT, Unresponsive};
-use waystation_cluster::Cluster;
-use waystation_cluster::proto::{MailHolds, frame::Body};
-use waystation_cluster::view::{Member, View};
+use super::RollCall;
+use super::retries::{RETRY_TIMEOUT, Unresponsive};
+use crate::context::Context;
+use crate::proto::{MailHolds, frame::Body};
+use crate::view::{Member, View};
 use waystation_domain::ids::NodeRun;
 use waystation_platform::time;
 
@@ -34,14 +34,14 @@ pub struct NodesBeforePause {
 }
 
 impl NodesBeforePause {
-    pub fn new(cluster: &Cluster) -> Self {
-        let view = Mutex::new(cluster.nodes());
-        let waited = AtomicU64::new(pauses(cluster));
+    pub fn new(context: &Context) -> Self {
+        let view = Mutex::new(context.view());
+        let waited = AtomicU64::new(pauses(context));
         Self { view, waited, unresponsive: Unresponsive::default() }
     }
 }
 
-impl Acks {
+impl RollCall {
     /// Runs `ask`, a request to other nodes. If its result is not `answered` and this process has been paused, waits
     /// for the nodes to return and runs it once more.
     pub async fn retry_after_pause<T, F: Future<Output = T>>(
@@ -54,37 +54,46 @@ impl Acks {
         if answered(&answer) || self.update_nodes().await == waited { answer } else { ask().await }
     }
 
+    /// Keeps the saved view current, until membership ends.
+    pub(super) async fn follow_pauses(&self) {
+        let mut views = self.context.view.clone();
+        views.mark_changed();
+        while views.changed().await.is_ok() {
+            self.update_nodes().await;
+        }
+    }
+
     /// Saves the current view. After a pause, it first waits until the nodes of the saved view have answered a ping,
     /// for as long as [`RETRY_TIMEOUT`] allows or until this node stops. Returns the number of pauses that have been
     /// handled.
-    pub(super) async fn update_nodes(&self) -> u64 {
-        let (cluster, NodesBeforePause { view, waited, unresponsive }) = (&self.context.cluster, &self.before_pause);
+    async fn update_nodes(&self) -> u64 {
+        let (context, NodesBeforePause { view, waited, unresponsive }) = (&*self.context, &self.before_pause);
         // This is read before the lock is taken, so that all tasks that wait for the lock share the next round.
-        let seen = pauses(cluster);
+        let seen = pauses(context);
         let mut before = view.lock().await;
         if waited.load(Ordering::Acquire) < seen {
-            let count = pauses(cluster);
+            let count = pauses(context);
             let nodes = || {
                 // A node that is missing for longer is gone, and so is one that was draining.
-                let may_return = cluster.pauses.since_last(time::monotonic()) < RETRY_TIMEOUT;
+                let may_return = context.pauses.since_last(time::monotonic()) < RETRY_TIMEOUT;
                 let run = |member: &Member| {
                     // A node may have been restarted since.
-                    let run = self.nodes.node_of(&member.store);
+                    let run = self.node_of(&member.store);
                     let run = run.or_else(|| (may_return && !member.info.draining).then(|| member.run.clone()));
                     Some((member.store.clone(), run?))
                 };
                 before.other_stores().filter_map(run).collect()
             };
-            let ask = |run: NodeRun| async move { cluster.links.ask(&run, ping(), ANSWER_TIMEOUT).await.ok() }.boxed();
+            let ask = |run: NodeRun| async move { context.links.ask(&run, ping(), ANSWER_TIMEOUT).await.ok() }.boxed();
             let round = unresponsive.ask_all(nodes, ask);
-            if self.context.supervisor.token().run_until_cancelled(round).await.is_some() {
+            if self.supervisor.token().run_until_cancelled(round).await.is_some() {
                 waited.store(count, Ordering::Release);
             }
         }
         // The view is read first: if another pause has emptied it, that pause is counted by now.
-        let now = cluster.nodes();
+        let now = context.view();
         let waited = waited.load(Ordering::Acquire);
-        if pauses(cluster) == waited {
+        if pauses(context) == waited {
             *before = now;
         }
         waited
@@ -96,6 +105,6 @@ fn ping() -> Body {
     Body::MailHolds(MailHolds::default())
 }
 
-fn pauses(cluster: &Cluster) -> u64 {
-    cluster.pauses.count(time::monotonic())
+fn pauses(context: &Context) -> u64 {
+    context.pauses.count(time::monotonic())
 }
