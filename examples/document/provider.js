@@ -7,7 +7,9 @@
 import { connect } from 'waystation-client'
 import * as Y from 'yjs'
 
-const BATCH_MS = 200
+/** Each batch takes room in the mailbox of an absent device, so they are frequent only while somebody else is there. */
+const BATCH_EVERY_MS = { inCompany: 100, alone: 2000 }
+const COMPANY_MS = 60_000
 const CLOSE_MS = 10_000
 /** A question is for the devices that are online. Only now and then may one wait, or they would fill a mailbox. */
 const QUESTION_LIFETIME_MS = 60_000
@@ -146,7 +148,11 @@ class Sharing {
   #hasToAsk = true
   #hadGap = false
   #askedAt = 0
+  #heardAt = -Infinity
+  #batchAt = -Infinity
   #isScheduled = false
+  /** @type {ReturnType<typeof setTimeout> | undefined} */
+  #timer
   #loaded
   /** Resolves when the last batch is in the client's outbox, and the store says so. @type {Promise<unknown>} */
   #queued
@@ -215,6 +221,12 @@ class Sharing {
   /** @param {string} from @param {{ header: Header, update: Uint8Array }} message */
   async receive (from, { header: { question }, update }) {
     await this.#loaded
+    if (this.#isAlone) {
+      clearTimeout(this.#timer)
+      this.#isScheduled = false
+    }
+    this.#heardAt = performance.now()
+    this.#schedule()
     try {
       if (question) {
         this.#sent.set(from, Y.decodeStateVector(Uint8Array.from(question.vector)))
@@ -229,7 +241,6 @@ class Sharing {
     } catch (error) {
       return console.warn('Dropped a malformed update:', error)
     }
-    this.#schedule()
     if (update.length === 0) return
     // Yjs has no event for an update that must wait for an earlier one, so the tabs get it as it came.
     if (!this.#closing) this.#tabs.postMessage({ update })
@@ -262,13 +273,18 @@ class Sharing {
     Promise.resolve(update).then(this.#save).catch(warn)
   }
 
+  get #isAlone () {
+    return performance.now() - this.#heardAt > COMPANY_MS
+  }
+
   #schedule () {
     if (this.#isScheduled || this.#closing) return
     this.#isScheduled = true
-    setTimeout(async () => {
+    const due = this.#batchAt + BATCH_EVERY_MS[this.#isAlone ? 'alone' : 'inCompany']
+    this.#timer = setTimeout(async () => {
       await this.#answered
       if (!this.#closing) await this.#flush()
-    }, BATCH_MS)
+    }, Math.max(0, due - performance.now()))
   }
 
   #flush () {
@@ -277,6 +293,7 @@ class Sharing {
 
   async #sendBatch () {
     this.#isScheduled = false
+    this.#batchAt = performance.now()
     if (this.client.state.status === 'closed') return
     const [edits, own, digest] = [this.#edits.splice(0), vectorOf(this.doc), digestOf(this.doc)]
     const batch = edits.length > 0 ? Y.mergeUpdates(edits) : undefined
@@ -353,16 +370,16 @@ class Sharing {
   async #close () {
     this.doc.off('update', this.#edited)
     this.#tabs.close()
+    clearTimeout(this.#timer)
     const earlier = this.#answered
     await this.#flush()
-    if (this.client.state.status === 'connected') {
-      let timer
-      const timeout = new Promise((resolve) => (timer = setTimeout(resolve, CLOSE_MS)))
-      await Promise.race([Promise.all([earlier, this.#answered]), timeout])
-      clearTimeout(timer)
-      // The relay may have refused a copy, which the store has to know.
-      await this.#flush()
+    const answered = Promise.all([earlier, this.#answered]).then(() => true)
+    const deadline = performance.now() + CLOSE_MS
+    while (this.client.state.status === 'connected' && performance.now() < deadline) {
+      if (await Promise.race([answered, new Promise((resolve) => setTimeout(resolve, 50))])) break
     }
+    // The relay may have refused a copy, which the store has to know.
+    await this.#flush()
     this.#device.documents.delete(this)
     if (this.#device.documents.size === 0) await this.client.close()
   }

@@ -72,7 +72,7 @@ async function startDevices(t, count, settings = HIGH_RATE) {
 const append = (words) => (text) => text.insert(text.length, words);
 
 test("after 35 starts of a laptop, an absent phone gets every edit of 1 MB, and downloads at most 3 MB", async (t) => {
-  const [, laptop, phone] = await startDevices(t, 2, {});
+  const [, laptop, phone] = await startDevices(t, 2);
   const members = [laptop, phone];
   await phone.visit("notebook", members);
   let written = await laptop.visit("notebook", members, append(randomBytes(MB / 2).toString("hex")));
@@ -170,7 +170,7 @@ test("a device that finds a gap asks for the rest", async (t) => {
 });
 
 test("keystrokes travel in batches, and a full mailbox catches up with one update", async (t) => {
-  const [node, alice, bob] = await startDevices(t, 2, { ...HIGH_RATE, RELAY_MAX_BLOBS_PER_USER: 6 });
+  const [node, alice, bob] = await startDevices(t, 2, { ...HIGH_RATE, RELAY_MAX_BLOBS_PER_USER: 4 });
   const typed = alice.open("notes", [alice, bob]);
   const type = (count) => numbers(count).forEach(() => typed.text.insert(0, "a"));
   type(1000);
@@ -210,6 +210,26 @@ test("tabs with one store show what any of them, or another device, has typed", 
   bob.saved.clear();
   texts.push(await inTab(3, "notes"));
   await until(() => texts.every((text) => `${text}` === `${texts[0]}`));
+});
+
+test("both tabs show an update that reached one of them before the update on which it builds", async (t) => {
+  const [node, alice, bob] = await startDevices(t, 2);
+  bob.store = shared(bob.store);
+  const provider = await import("../../../../examples/document/provider.js?tab=other");
+  const tabs = [bob.open("notes", [alice, bob]), bob.open("notes", [alice, bob], { provider })];
+  // New tabs exchange their whole documents, which would hide a lost update, so the test lets them finish.
+  tabs[1].doc.getText("title").insert(0, "x");
+  await until(() => tabs[0].doc.getText("title").length === 1);
+
+  const [author, updates] = [new Y.Doc(), []];
+  author.on("update", (update) => updates.push(update));
+  for (const letter of "ba") author.getText().insert(0, letter);
+  const sender = connect({ urls: node.url, identity: alice.identity });
+  t.after(() => sender.close());
+  await sender.send(bob.id, Buffer.concat([Buffer.from('{"name":"notes"}\n'), updates[1]]));
+  await until(() => tabs.every(({ doc }) => doc.store.pendingStructs));
+  Y.applyUpdate(tabs[0].doc, updates[0]);
+  await until(() => tabs.every(({ text }) => `${text}` === "ab"));
 });
 
 test("a recovery key restores the newest history on one new device after another", async (t) => {
