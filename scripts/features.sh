@@ -27,6 +27,9 @@ done
     fail "the relay would be released with features that are meant for tests"
 ! crates --package waystation --edges no-dev --no-default-features | grep -E '^(bindgen|h2|libp2p|librocksdb|tonic)' ||
     fail "the small client must not need the crates above"
+! crates --package waystation-client --edges no-dev |
+    grep -E '^(bindgen|h2|libp2p|librocksdb|nix|prost|tonic)|preserve_order' ||
+    fail "the Rust client must not bring the crates or features above into an application"
 ! crates --package waystation-store --edges no-dev | grep -E '^libp2p(-core)? ' ||
     fail "config and store may use the keys of libp2p, but not its network stack"
 ! grep -E '^governor .*[ ,]quanta(,|$)' <<<"$all" ||

@@ -8,7 +8,8 @@ from tests.sources.inputs import ROOT
 from tests.sources.packed import unpacked_crates
 
 DOCKERFILES = inputs.repository_files("*Dockerfile")
-PACKED = {"Cargo.toml", "Cargo.toml.orig", ".cargo_vcs_info.json", "LICENSE", "README.md", "build.rs", "proto", "src"}
+SOURCES = {"build.rs", "examples", "proto", "src"}
+PACKED = {"Cargo.toml", "Cargo.toml.orig", ".cargo_vcs_info.json", "LICENSE", "README.md", *SOURCES}
 
 
 @pytest.fixture(scope="module")

@@ -4,6 +4,9 @@
 //! Unconfirmed acknowledgments are repeated on the next connection.
 
 use std::collections::VecDeque;
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::error::ClientError;
 use super::session::Session;
@@ -13,6 +16,9 @@ use waystation_wire::vauchi::payload::{Acknowledgment, ClientPayload, Ping, Stat
 /// Number of sent acknowledgments that are remembered until they are confirmed. If an older one gets lost, its blob is
 /// delivered again.
 const MAX_UNCONFIRMED: usize = 100_000;
+
+/// While blobs keep coming, their acknowledgments share one write in this time.
+const WRITE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The message id of the `Ping` that follows acknowledgments.
 const CONFIRMATION_ID: &str = "confirm";
@@ -26,6 +32,7 @@ pub(super) struct Acknowledgments {
     sent: usize,
     /// How many of the oldest blobs the unanswered `Ping` confirms, if there is such a ping.
     confirming: Option<usize>,
+    sent_at: Option<Instant>,
 }
 
 impl Acknowledgments {
@@ -35,8 +42,20 @@ impl Acknowledgments {
         self.blobs.extend(blobs);
     }
 
+    pub(super) fn has_unsent(&self) -> bool {
+        self.sent < self.blobs.len()
+    }
+
+    /// Whether some are unsent, and should not wait for further ones.
+    pub(super) fn are_due(&self) -> bool {
+        self.has_unsent() && self.sent_at.is_none_or(|at| at.elapsed() >= WRITE_INTERVAL)
+    }
+
     /// Queues the acknowledgments that this session has not sent yet, and a `Ping` unless one is unanswered.
     pub(super) fn send(&mut self, session: &mut Session) -> Result<(), ClientError> {
+        if self.has_unsent() {
+            self.sent_at = Some(Instant::now());
+        }
         for blob in self.blobs.range(self.sent..) {
             let acknowledgment =
                 Acknowledgment { message_id: blob.to_string().into(), status: Status::ReceivedByRecipient };

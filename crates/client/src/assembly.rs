@@ -4,54 +4,22 @@
 //! a sender gains nothing by announcing a huge message.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
-use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::message::Message;
 use waystation_crypto::identity::ClientId;
-use waystation_domain::clock::Millis;
 use waystation_domain::mailbox::BlobId;
-use waystation_wire::attachment::Pointer;
-use waystation_wire::blob::{Chunk, Kind, MessageId};
+use waystation_wire::blob::{Chunk, MessageId};
 
 /// Limit of the memory for incomplete messages, in bytes.
-pub const MAX_INCOMPLETE_BYTES: usize = 256_000_000;
+const MAX_INCOMPLETE_BYTES: usize = 256_000_000;
 
 /// Each chunk counts this much beyond its data against that limit, which also bounds the number of chunks.
 const ENTRY_BYTES: usize = 1024;
 
 /// Number of handled messages that are remembered. The relay's own tombstones cover older duplicates.
 const MAX_HANDLED: usize = 100_000;
-
-/// A whole message.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Message {
-    /// The sender, whom the encryption has authenticated.
-    pub from: ClientId,
-    /// The id that the sender has given the message.
-    pub id: MessageId,
-    /// The contents.
-    pub data: Bytes,
-    /// The attachment, if the contents are a pointer to one.
-    pub pointer: Option<Arc<Pointer>>,
-    /// The blobs that the message came in, including duplicates.
-    pub blobs: BTreeSet<BlobId>,
-}
-
-impl Message {
-    /// Returns the message that consists of one chunk.
-    #[must_use]
-    pub fn new(blob: BlobId, from: ClientId, Chunk { kind, id, data, .. }: Chunk) -> Self {
-        let pointer = (kind == Kind::Pointer).then(|| Pointer::decode(&data)).flatten().map(Arc::new);
-        Self { from, id, data, pointer, blobs: [blob].into() }
-    }
-
-    /// Returns the time at which the relay stored the last chunk, by the relay's clock.
-    #[must_use]
-    pub fn stored_at(&self) -> Millis {
-        self.blobs.last().map_or(Millis(0), |blob| blob.time())
-    }
-}
 
 /// A message of which some chunks are missing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -121,12 +89,14 @@ impl Assembler {
             blobs.insert(blob);
             return Added::Obsolete(blobs);
         }
-        if chunk.kind == Kind::Pointer {
-            return Added::Complete(Message::new(blob, from, chunk));
+        if chunk.data.len() == chunk.total {
+            let mut message = Message::from_chunk(blob, from, chunk);
+            message.blobs.append(&mut self.remove(&key).blobs);
+            return Added::Complete(message);
         }
         let Chunk { id, total, offset, data, .. } = chunk;
         let cost = data.len() + ENTRY_BYTES;
-        if data.len() < total && self.counted_bytes + cost > MAX_INCOMPLETE_BYTES {
+        if self.counted_bytes + cost > MAX_INCOMPLETE_BYTES {
             self.dropped.insert(key);
             return Added::NoRoom;
         }
@@ -140,7 +110,7 @@ impl Assembler {
             return Added::Incomplete(Incomplete { from, received: assembly.start.len(), total });
         }
         let Assembly { start, blobs, .. } = self.remove(&key);
-        Added::Complete(Message { from, id, data: start.into(), pointer: None, blobs })
+        Added::Complete(Message { from, id, data: start.into(), attachment: None, blobs })
     }
 
     /// Whether the message of a chunk is being assembled, or has been handled.
@@ -196,6 +166,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use waystation_wire::blob::Kind;
 
     const ALICE: ClientId = ClientId([1; 32]);
     const TEXT: Bytes = Bytes::from_static(b"abcdefghijklmnopqrst");

@@ -5,23 +5,26 @@
 //! because a wrong URL is then more likely than an outage.
 
 use std::fmt;
+use std::future::pending;
+use std::mem::discriminant;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use http::{HeaderValue, StatusCode};
+use http::StatusCode;
 use tokio::time::Instant;
 use tokio_tungstenite::tungstenite;
+use tokio_util::task::AbortOnDropHandle;
 
-use super::Observer;
 use super::arrivals::BusyAt;
-use super::error::ClientError;
-pub use super::error::GaveUp;
-use super::mailbox_url::MailboxUrl;
-use super::reasons;
+use super::error::{ClientError, Error};
+use super::options::Options;
+use super::reasons::{self, Reason};
 use super::session::Session;
-use super::socket::Access;
+use super::socket::{Access, ConnectOptions};
+use super::tokens::Tokens;
 use waystation_crypto::identity::Identity;
-use waystation_outbound::Outbound;
+use waystation_domain::clock::Millis;
 use waystation_platform::backoff::Backoff;
 use waystation_wire::vauchi::handshake::Handshake;
 
@@ -31,26 +34,6 @@ const LONGEST_BACKOFF: Duration = Duration::from_secs(5);
 
 /// The close code with which a node that serves no mailboxes ends a new connection.
 const POLICY_VIOLATION: u16 = 1008;
-
-/// Returns the header `Authorization`, if there is a token. It is called for each connection, so that an expired token
-/// can be replaced while the client runs.
-pub type TokenSource = Box<dyn Fn() -> Result<Option<HeaderValue>, String> + Send + Sync>;
-
-/// A relay, and how a client gets into it.
-pub struct Relay {
-    /// The nodes, in the order in which they are tried. There is at least one.
-    pub urls: Vec<MailboxUrl>,
-    /// The certificate authorities and the proxy.
-    pub outbound: Outbound,
-    /// The client's token.
-    pub token: TokenSource,
-    /// Whether something else may replace the token, so that an expired one is worth waiting for.
-    pub is_token_renewed: bool,
-    /// How long the client keeps trying without making progress.
-    pub retry_for: Duration,
-    /// Whether the client also keeps trying if no node can be reached at the start.
-    pub retries_at_start: bool,
-}
 
 /// The chance that another attempt succeeds after a connection has failed to open, from worst to best.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,53 +46,57 @@ enum Outlook {
     Temporary,
 }
 
-/// Opens one session after another for a client.
+/// A connection that is being opened in the background, so that a caller who waits only briefly does not start it over.
+pub(super) type Dialing = AbortOnDropHandle<(Dialer, Result<Session, Error>)>;
+
+/// What the connections of a client learn from each other.
+struct Common {
+    tokens: Option<Arc<Tokens>>,
+    /// The index of the node at which a new connection begins.
+    best: AtomicUsize,
+    has_connected: AtomicBool,
+    line_busy_at: BusyAt,
+}
+
+/// Opens one session after another. Each connection of a client has its own clone.
 #[derive(Clone)]
-pub struct Dialer {
-    relay: Arc<Relay>,
-    pub(super) identity: Arc<Identity>,
-    pub(super) observer: Arc<dyn Observer>,
+pub(super) struct Dialer {
+    pub(super) options: Arc<Options>,
+    pub(super) identity: Identity,
+    pub(super) socket: ConnectOptions,
+    common: Arc<Common>,
     /// The index of the node that is in use, or that is tried next.
     current: usize,
     backoff: Backoff,
     /// The time of the first failure since the client last made progress.
     failing_since: Option<Instant>,
-    has_connected: bool,
     /// The last warning about each node, which is not repeated until the client has made progress.
     warnings: Vec<String>,
     /// The status with which each node has last refused a connection, and until when it wants no other.
     busy: Vec<Option<(StatusCode, Instant)>>,
-    line_busy_at: BusyAt,
 }
 
 impl Dialer {
     /// Returns a dialer that has not connected yet.
-    #[must_use]
-    pub fn new(relay: Relay, identity: Identity, observer: Arc<dyn Observer>) -> Self {
-        let warnings = vec![String::new(); relay.urls.len()];
-        let backoff = Backoff::new(FIRST_BACKOFF, LONGEST_BACKOFF);
+    pub(super) fn new(identity: Identity, options: Options) -> Self {
+        let tokens = options.token.clone().map(|source| Tokens::new(source, options.observer.clone()).into());
+        let line_busy_at = BusyAt::new(Instant::now());
         Self {
-            busy: vec![None; relay.urls.len()],
-            line_busy_at: BusyAt::new(Instant::now()),
-            relay: relay.into(),
-            identity: identity.into(),
-            observer,
+            identity,
+            socket: ConnectOptions::BULK,
+            common: Common { tokens, best: 0.into(), has_connected: false.into(), line_busy_at }.into(),
             current: 0,
-            backoff,
+            backoff: Backoff::new(FIRST_BACKOFF, LONGEST_BACKOFF),
             failing_since: None,
-            has_connected: false,
-            warnings,
+            warnings: vec![String::new(); options.urls.len()],
+            busy: vec![None; options.urls.len()],
+            options: options.into(),
         }
-    }
-
-    /// Returns a dialer for another connection, whose time for retries has not begun.
-    pub(super) fn for_another_connection(&self) -> Self {
-        Self { failing_since: None, ..self.clone() }
     }
 
     /// Returns the number of nodes that the client knows.
     pub(super) fn nodes(&self) -> usize {
-        self.relay.urls.len()
+        self.options.urls.len()
     }
 
     /// Returns the index of the node that is in use, or that is tried next.
@@ -122,50 +109,69 @@ impl Dialer {
         self.warn(self.current, text);
     }
 
-    /// Returns how long the client keeps trying without making progress.
-    #[must_use]
-    pub fn retry_for(&self) -> Duration {
-        self.relay.retry_for
+    /// Runs [`Dialer::connect`] in the background.
+    pub(super) fn dial(&self, wishes: Handshake<'static>) -> Dialing {
+        let mut dialer = self.clone();
+        AbortOnDropHandle::new(tokio::spawn(async move {
+            let session = dialer.connect(&wishes).await;
+            (dialer, session)
+        }))
+    }
+
+    /// Makes one attempt in the background, without a warning if it fails.
+    pub(super) fn dial_once(&self, wishes: Handshake<'static>) -> Dialing {
+        let mut dialer = Self { current: self.common.best.load(Ordering::Relaxed), ..self.clone() };
+        AbortOnDropHandle::new(tokio::spawn(async move {
+            let session = dialer.open(&wishes).await.map_err(|error| Error::Unreachable(error.to_string()));
+            (dialer, session)
+        }))
+    }
+
+    /// Takes the result of the dialing, and never returns if there is none. Cancel-safe.
+    pub(super) async fn dialed(&mut self, dialing: &mut Option<Dialing>) -> Result<Session, Error> {
+        let Some(task) = dialing else { return pending().await };
+        let ended = task.await;
+        *dialing = None;
+        let session;
+        (*self, session) = ended.map_err(|panic| Error::Unreachable(panic.to_string()))?;
+        session
     }
 
     /// Tries the nodes in turn, with a backoff between the rounds, until one accepts the handshake.
-    pub(super) async fn connect(&mut self, wishes: &Handshake<'_>) -> Result<Session, GaveUp> {
+    pub(super) async fn connect(&mut self, wishes: &Handshake<'_>) -> Result<Session, Error> {
         loop {
-            if self.failing_since.is_some() {
-                self.backoff.wait().await;
+            match self.failing_since {
+                Some(_) => self.backoff.wait().await,
+                None => self.current = self.common.best.load(Ordering::Relaxed),
             }
-            let mut failures = Vec::new();
-            let mut outlook = Outlook::Hopeless;
-            let mut session = None;
-            while session.is_none() && failures.len() < self.relay.urls.len() {
+            let (mut failures, mut session) = (Vec::new(), None);
+            while session.is_none() && failures.len() < self.nodes() {
                 match self.open(wishes).await {
                     Ok(opened) => session = Some(opened),
-                    Err(error) => {
-                        outlook = outlook.max(outlook_of(&error, self.relay.is_token_renewed));
-                        failures.push(self.move_on(&error));
-                    }
+                    Err(error) => failures.push((self.move_on(&error), error)),
                 }
             }
-            let waits_for_outage = self.has_connected || self.relay.retries_at_start;
+            let outlook = failures.iter().map(|(_, error)| outlook_of(error, self.options.is_token_renewed)).max();
+            let waits_for_outage = self.common.has_connected.load(Ordering::Relaxed) || self.options.retries_at_start;
             let needed = if waits_for_outage { Outlook::Unreachable } else { Outlook::Temporary };
-            if session.is_none() && (outlook < needed || self.is_out_of_time()) {
-                return Err(GaveUp(failures.into_iter().map(|(_, text)| text).collect()));
+            // The time is looked at first, so that even a caller who tries again at once meets the backoff.
+            if session.is_none() && (self.is_out_of_time() || outlook < Some(needed)) {
+                return Err(self.give_up(failures.iter().map(|(node, error)| (*node, error))));
             }
-            failures.into_iter().for_each(|(node, text)| self.warn(node, text));
+            failures.iter().for_each(|(node, error)| self.warn(*node, self.describe(*node, error)));
             if let Some(session) = session {
-                self.has_connected = true;
                 return Ok(session);
             }
         }
     }
 
     /// Records that the current session has failed, so that the next one goes to the next node.
-    pub(super) fn lost(&mut self, error: &ClientError) -> Result<(), GaveUp> {
-        let (node, text) = self.move_on(error);
+    pub(super) fn lost(&mut self, error: &ClientError) -> Result<(), Error> {
+        let node = self.move_on(error);
         if self.is_out_of_time() {
-            return Err(GaveUp(vec![text]));
+            return Err(self.give_up([(node, error)].into_iter()));
         }
-        self.warn(node, text);
+        self.warn(node, self.describe(node, error));
         Ok(())
     }
 
@@ -177,37 +183,72 @@ impl Dialer {
         }
     }
 
-    /// Makes one attempt at the current node, without a warning if it fails.
-    pub(super) async fn open(&mut self, wishes: &Handshake<'_>) -> Result<Session, ClientError> {
+    /// Makes one attempt at the current node.
+    async fn open(&mut self, wishes: &Handshake<'_>) -> Result<Session, ClientError> {
         if let Some((status, until)) = self.busy[self.current].filter(|(_, until)| *until > Instant::now()) {
             return Err(ClientError::Busy { status, retry_after: until - Instant::now() });
         }
-        let authorization = (self.relay.token)().map_err(ClientError::Token)?;
-        let access =
-            Access { outbound: self.relay.outbound.clone(), authorization, busy_at: Some(self.line_busy_at.clone()) };
-        let session = Session::open(&self.relay.urls[self.current], &access, &self.identity, wishes.clone()).await;
+        let Common { tokens, best, has_connected, line_busy_at } = &*self.common;
+        let token = match tokens {
+            Some(tokens) => Some(tokens.current().await.map_err(ClientError::Token)?),
+            None => None,
+        };
+        let access = Access {
+            outbound: self.options.outbound.clone(),
+            authorization: token.as_ref().map(|token| token.header.clone()),
+            busy_at: Some(line_busy_at.clone()),
+        };
+        let url = &self.options.urls[self.current];
+        let session = Session::open(url, self.socket, &access, &self.identity, wishes.clone()).await;
         if let Err(ClientError::Busy { status, retry_after }) = session {
             self.busy[self.current] = Some((status, Instant::now() + retry_after));
         }
-        session
+        let mut session = session?;
+        best.store(self.current, Ordering::Relaxed);
+        has_connected.store(true, Ordering::Relaxed);
+        self.options.observer.connected(&url.relay.to_string());
+        if let Some((tokens, token)) = tokens.as_ref().zip(token) {
+            session.terms.server_time_ms.into_iter().for_each(|time| tokens.set_clock(Millis(time)));
+            let is_renewed = self.options.is_token_renewed && session.terms.offers("token");
+            session.renew_before(token.expires_at.filter(|_| is_renewed), tokens.clone());
+        }
+        Ok(session)
     }
 
-    /// Turns to the next node. Returns the index of the node that has failed, and a description of the failure.
-    pub(super) fn move_on(&mut self, error: &ClientError) -> (usize, String) {
+    /// Turns to the next node, and returns the index of the one that has failed.
+    pub(super) fn move_on(&mut self, error: &ClientError) -> usize {
         let failed = self.current;
-        self.current = (failed + 1) % self.relay.urls.len();
+        self.current = (failed + 1) % self.nodes();
+        // Another connection may have found a better node meanwhile.
+        _ = self.common.best.compare_exchange(failed, self.current, Ordering::Relaxed, Ordering::Relaxed);
+        if matches!(error, ClientError::Denied(reason) if reason.starts_with("token_") || reason == "blocked") {
+            self.common.tokens.iter().for_each(|tokens| tokens.refused());
+        }
+        failed
+    }
+
+    fn describe(&self, node: usize, error: &ClientError) -> String {
         let advice = match error {
-            ClientError::Tls(cause) if cause.contains("UnknownIssuer") => {
-                "; pass its authority's certificate with --ca"
-            }
+            ClientError::Tls(cause) if cause.contains("UnknownIssuer") => "; its certificate authority is not trusted",
             ClientError::Tls(cause) if cause.contains("InvalidContentType") => "; for a port without TLS, use ws://",
             _ => "",
         };
-        (failed, format!("{}: {error}{advice}", self.relay.urls[failed].relay))
+        format!("{}: {error}{advice}", self.options.urls[node].relay)
+    }
+
+    /// Sums up the last failure of each node that was tried.
+    fn give_up<'a>(&self, failures: impl Iterator<Item = (usize, &'a ClientError)>) -> Error {
+        let (lines, errors): (Vec<_>, Vec<_>) = failures.map(|(node, it)| (self.describe(node, it), it)).unzip();
+        let (nodes, are_alike) = (lines.join("\n"), errors.is_sorted_by(|a, b| discriminant(*a) == discriminant(*b)));
+        match errors.last().filter(|_| are_alike) {
+            Some(ClientError::Denied(reason)) => Error::Denied { reason: Reason::named(reason), nodes },
+            Some(ClientError::Token(_)) => Error::Token(nodes),
+            _ => Error::Unreachable(nodes),
+        }
     }
 
     fn is_out_of_time(&mut self) -> bool {
-        self.has_failed_for(self.relay.retry_for)
+        self.has_failed_for(self.options.retry_for)
     }
 
     /// Whether this much time has passed without progress since a failure.
@@ -217,7 +258,7 @@ impl Dialer {
 
     fn warn(&mut self, node: usize, text: String) {
         if self.warnings[node] != text {
-            self.observer.warn(&text);
+            self.options.observer.warn(&text);
             self.warnings[node] = text;
         }
     }
@@ -254,25 +295,14 @@ pub(crate) mod tests {
 
     const RETRY_FOR: Duration = Duration::from_secs(60);
 
-    struct Unobserved;
-
-    impl Observer for Unobserved {
-        fn progress(&self, _: u64, _: Option<u64>) {}
-
-        fn warn(&self, _: &str) {}
-    }
-
     /// A dialer whose attempts all fail before they open a socket, because it gets no token.
     pub fn failing() -> Dialer {
-        let relay = Relay {
-            urls: vec!["ws://localhost".parse().unwrap()],
-            outbound: Outbound::direct(waystation_outbound::public_roots(&Default::default())),
-            token: Box::new(|| Err("no token".to_owned())),
-            is_token_renewed: false,
-            retry_for: RETRY_FOR,
-            retries_at_start: true,
-        };
-        Dialer::new(relay, Identity::from_seed([1; 32]).unwrap(), Arc::new(Unobserved))
+        dialer("ws://localhost", || Err("no token"))
+    }
+
+    fn dialer(url: &str, token: impl Fn() -> Result<String, &'static str> + Send + Sync + 'static) -> Dialer {
+        let options = Options::new([url]).unwrap().token_source(move || std::future::ready(token()));
+        Dialer::new(Identity::from_seed([1; 32]).unwrap(), options.retry_for(RETRY_FOR).retry_at_start(true))
     }
 
     #[tokio::test(start_paused = true)]
@@ -281,8 +311,8 @@ pub(crate) mod tests {
             [(false, Duration::ZERO..=Duration::ZERO), (true, RETRY_FOR..=RETRY_FOR + LONGEST_BACKOFF)]
         {
             let (mut dialer, begun) = (failing(), Instant::now());
-            Arc::get_mut(&mut dialer.relay).unwrap().retries_at_start = retries;
-            dialer.connect(&Handshake::default()).await.unwrap_err();
+            Arc::make_mut(&mut dialer.options).retries_at_start = retries;
+            assert!(matches!(dialer.connect(&Handshake::default()).await, Err(Error::Token(_))));
             assert!(expected.contains(&begun.elapsed()), "{:?}", begun.elapsed());
         }
     }
@@ -303,23 +333,22 @@ pub(crate) mod tests {
     async fn a_node_is_left_alone_for_the_time_that_it_asks_for_up_to_a_limit() {
         for (header, seconds) in [(100, 100), (u64::MAX, 300)] {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let (mut dialer, wishes) = (failing(), Handshake::default());
-            let relay = Arc::get_mut(&mut dialer.relay).unwrap();
-            relay.urls = vec![format!("ws://{}", listener.local_addr().unwrap()).parse().unwrap()];
-            let no_token = std::mem::replace(&mut relay.token, Box::new(|| Ok(None)));
+            // After the first, each real attempt fails for lack of a token.
+            let is_used = AtomicBool::new(false);
+            let token = move || if is_used.swap(true, Ordering::Relaxed) { Err("no token") } else { Ok("a".into()) };
+            let mut dialer = dialer(&format!("ws://{}", listener.local_addr().unwrap()), token);
+            let wishes = Handshake::default();
             let refuse = async {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 let response = format!("HTTP/1.1 503 Service Unavailable\r\nRetry-After: {header}\r\n\r\n");
                 stream.write_all(response.as_bytes()).await.unwrap();
                 stream.read_to_end(&mut Vec::new()).await.unwrap();
             };
-            tokio::join!(dialer.open(&wishes), refuse).0.unwrap_err();
+            assert!(tokio::join!(dialer.open(&wishes), refuse).0.is_err());
 
-            // From now on, each real attempt fails for lack of a token.
-            Arc::get_mut(&mut dialer.relay).unwrap().token = no_token;
             tokio::time::pause();
             let refused_at = Instant::now();
-            assert!(dialer.connect(&wishes).await.unwrap_err().to_string().contains("503"));
+            assert!(dialer.connect(&wishes).await.is_err_and(|error| error.to_string().contains("503")));
             assert!(refused_at.elapsed() >= RETRY_FOR);
             tokio::time::sleep_until(refused_at + Duration::from_secs(seconds)).await;
             assert!(matches!(dialer.open(&wishes).await, Err(ClientError::Token(_))));

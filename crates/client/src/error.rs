@@ -1,59 +1,171 @@
-//! The ways in which a client's connection to a relay can fail, worded for the person who runs the client.
+//! The ways in which a client, or one of its connections, can fail. They are worded for the person who runs it.
 
-use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use tokio_tungstenite::tungstenite;
 
-use super::reasons::{explain, explain_for_attachment};
+use super::reasons::Reason;
+use waystation_crypto::identity::KeyError;
 use waystation_crypto::noise::NoiseError;
+use waystation_wire::vauchi::reply;
 
 /// The longest wait that a `Retry-After` can ask for, in seconds.
 const MAX_RETRY_AFTER_SECS: u64 = 300;
 
-/// The client has given up on the relay. The error has the last failure of each node that was tried.
+/// Why a call has failed. No error but [`Error::Closed`] ends a client: the next call tries again.
 #[derive(Debug, Clone, thiserror::Error)]
-#[error("{}", .0.join("\n"))]
-pub struct GaveUp(pub(super) Vec<String>);
-
-/// Why a request about an attachment has failed.
-#[derive(Debug, thiserror::Error)]
-pub enum TransferError {
-    /// No node can be reached.
+#[non_exhaustive]
+pub enum Error {
+    /// An argument cannot be used.
+    #[error("{0}")]
+    Invalid(String),
+    /// A recipient's id is no public key.
     #[error(transparent)]
-    GaveUp(#[from] GaveUp),
-    /// The relay has refused the request.
-    #[error("{}", explain_for_attachment(reason))]
-    Refused {
-        /// The relay's reason.
-        reason: String,
-        /// Whether the same request may succeed later.
-        may_pass: bool,
+    Key(#[from] KeyError),
+    /// The client has given up connecting. The text has a line with the last failure of each node.
+    #[error("{0}")]
+    Unreachable(String),
+    /// The client has given up, because the nodes refuse its connections.
+    #[error("{nodes}")]
+    Denied {
+        /// The reason of the last node.
+        reason: Reason,
+        /// A line with the refusal of each node.
+        nodes: String,
     },
-    /// A chunk does not match the pointer.
-    #[error("a chunk is not the one that the sender has announced")]
-    Altered,
-    /// The relay can be reached, but one connection after another has failed during the same request.
-    #[error("the connection keeps breaking: {0}")]
-    Broken(ClientError),
+    /// The client has given up, because its source of tokens fails.
+    #[error("{0}")]
+    Token(String),
+    /// The relay has refused the message or the request.
+    #[error("{0}")]
+    Refused(Refusal),
+    /// The message or file exceeds a limit, so it was not sent.
+    #[error("{0}")]
+    TooLarge(String),
+    /// The relay can be reached, but one connection after another has failed.
+    #[error("{0}")]
+    Broken(String),
+    /// The contents cannot be read.
+    #[error("{0}")]
+    Read(Arc<io::Error>),
+    /// The lifetime has passed.
+    #[error("its lifetime has passed before the relay could store it")]
+    Expired,
+    /// With [`Options::stop_at_failure`](crate::Options::stop_at_failure), an earlier message has had this error.
+    #[error("it was not sent, because an earlier message has failed")]
+    EarlierFailed(Arc<Self>),
     /// Some chunks of an upload are lost, or in a store that does not answer.
     #[error("the relay cannot find all of its chunks, because a node is down or has lost them")]
-    Incomplete,
+    ChunksMissing,
+    /// A chunk of a download does not match its signature.
+    #[error("a chunk is not the one that the sender has announced")]
+    Altered,
+    /// The backlog has ended, but a part of it could not be delivered.
+    #[error("more messages may be waiting: {0}")]
+    PartialBacklog(Reason),
+    /// The caller has given the message up.
+    #[error("it was cancelled")]
+    Cancelled,
+    /// The client has been closed.
+    #[error("the client is closed")]
+    Closed,
 }
 
-impl TransferError {
-    /// Whether the attachment does not exist any more.
+impl Error {
+    /// Returns the relay's reason, if the relay has refused something.
     #[must_use]
-    pub fn is_gone(&self) -> bool {
-        matches!(self, Self::Refused { reason, .. } if reason == "not_found")
+    pub fn reason(&self) -> Option<&Reason> {
+        match self {
+            Self::Denied { reason, .. } | Self::Refused(Refusal { reason, .. }) => Some(reason),
+            _ => None,
+        }
     }
 
-    /// Whether the relay could not serve the request for now, which says nothing about the attachment.
+    /// Whether the attachment, or whatever else was asked for, does not exist any more.
+    #[must_use]
+    pub fn is_gone(&self) -> bool {
+        self.reason() == Some(&Reason::NotFound)
+    }
+
+    /// Whether the client has given up connecting.
+    #[must_use]
+    pub fn is_disconnected(&self) -> bool {
+        matches!(self, Self::Unreachable(_) | Self::Denied { .. } | Self::Token(_))
+    }
+
+    /// Whether the relay could not serve the request for now, which says nothing about the message or attachment.
     #[must_use]
     pub fn is_outage(&self) -> bool {
-        matches!(self, Self::GaveUp(_) | Self::Broken(_))
-            || matches!(self, Self::Refused { reason, .. } if reason == "unavailable" || reason == "rate_limited")
+        self.is_disconnected()
+            || matches!(self, Self::Broken(_))
+            || matches!(self.reason(), Some(Reason::Unavailable | Reason::RateLimited))
+    }
+
+    /// Whether a message has failed without a clear answer from the relay, which may therefore have stored it. If you
+    /// send it again, it gets a new id, so put an id of your own into messages that must not count twice.
+    #[must_use]
+    pub fn may_have_arrived(&self) -> bool {
+        match self {
+            Self::EarlierFailed(earlier) => earlier.may_have_arrived(),
+            Self::Refused(refusal) => refusal.reason == Reason::Unavailable,
+            Self::Broken(_) | Self::Expired | Self::Cancelled | Self::Closed => true,
+            _ => self.is_disconnected(),
+        }
+    }
+}
+
+impl From<io::Error> for Error {
+    fn from(error: io::Error) -> Self {
+        Self::Read(error.into())
+    }
+}
+
+/// The relay's refusal of a message or a request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Refusal {
+    /// The relay's reason.
+    pub reason: Reason,
+    /// Whether the same request may succeed later.
+    pub may_pass: bool,
+    about: About,
+}
+
+/// What was refused, on which the wording depends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum About {
+    Message,
+    OversizedMessage,
+    Attachment,
+}
+
+impl Refusal {
+    pub(super) fn new(refusal: &reply::Refusal, about: About) -> Self {
+        let reason = Reason::named(&refusal.reason);
+        Self { may_pass: refusal.retry_after.is_some() || reason.is_full(), reason, about }
+    }
+}
+
+/// Makes a refusal for the tests of an application.
+impl From<Reason> for Refusal {
+    fn from(reason: Reason) -> Self {
+        let may_pass = reason.is_full() || matches!(reason, Reason::Unavailable | Reason::RateLimited);
+        Self { reason, may_pass, about: About::Message }
+    }
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let reason = &self.reason;
+        match self.about {
+            About::Message => write!(f, "{reason}"),
+            About::OversizedMessage => {
+                write!(f, "{reason}; a file of this size needs to be attached, or a recipient who is saving it")
+            }
+            About::Attachment => write!(f, "{} ({})", reason.meaning_for_attachment(), reason.name()),
+        }
     }
 }
 
@@ -118,9 +230,9 @@ pub enum ClientError {
         message: String,
     },
     /// The relay has refused the token or the handshake of a mailbox client, or a request that another node may serve.
-    #[error("{}", explain(.0))]
+    #[error("{}", Reason::named(.0))]
     Denied(String),
-    /// The token cannot be read from its file.
+    /// The source of tokens has failed.
     #[error("{0}")]
     Token(String),
     /// The server has sent a frame that is not part of the mailbox protocol.
@@ -144,9 +256,10 @@ impl From<tungstenite::Error> for ClientError {
     fn from(error: tungstenite::Error) -> Self {
         match error {
             tungstenite::Error::ConnectionClosed | tungstenite::Error::AlreadyClosed => Self::Closed,
-            tungstenite::Error::Http(response) if let Some(retry_after) = retry_after(&response) => {
-                Self::Busy { status: response.status(), retry_after }
-            }
+            tungstenite::Error::Http(response) => match retry_after(&response) {
+                Some(retry_after) => Self::Busy { status: response.status(), retry_after },
+                None => Self::WebSocket(Box::new(tungstenite::Error::Http(response))),
+            },
             other => Self::WebSocket(Box::new(other)),
         }
     }

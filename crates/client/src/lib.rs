@@ -1,50 +1,101 @@
-//! The client's side of a relay's protocols, for the commands, the load generator and the demo. No node uses this
-//! crate.
+//! End-to-end encrypted messages and files, through the mailboxes of a Waystation relay.
 //!
-//! | file | content |
-//! |---|---|
-//! | [`url`], [`mailbox_url`] | the address of a relay, and that address with a Noise key |
-//! | [`socket`] | opens a WebSocket, with TLS and a token if necessary |
-//! | `arrivals` | notes when bytes have last arrived |
-//! | `connection` | writes and reads the frames of the mailbox protocol |
-//! | `session` | proves that the client has its key, and notices when a node stops answering |
-//! | [`dialer`] | picks a node, and decides when to try again and when to give up |
-//! | [`outbox`], `upload` | send messages, and choose the next chunk |
-//! | `stores` | tells apart the stores that a message's chunks go to |
-//! | [`inbox`], [`assembly`], `parts` | receive messages, which consist of blobs, which may arrive in parts |
-//! | `order` | holds a message back while an earlier one of its sender may still come |
-//! | [`transfers`], `pipeline`, `window` | upload and download attachments, over a connection of their own |
-//! | [`requests`] | replies, and refusals of senders, over the connection on which a client receives |
-//! | `acknowledgments` | asks the relay to delete handled blobs, again after a reconnect if necessary |
-//! | [`error`], [`reasons`] | why a connection fails, and what the relay's refusals mean |
+//! An [`Identity`] is a key pair, and its [`ClientId`] is the address to which others write. A [`Client`] sends to any
+//! ids, and its [`Inbox`] yields each message until you acknowledge it. Both reconnect and change nodes by themselves.
+//! They use the same formats as the JavaScript library and the commands `send` and `receive`.
+//!
+//! This is the example `hello`, which needs a node on this machine:
+//!
+#![doc = concat!("```no_run\n", include_str!("../examples/hello.rs"), "```")]
+//!
+//! The client keeps nothing on disk. A message is safe once its send has succeeded, so keep it in your own database
+//! until then. It may arrive twice, and then has the same sender and id. The module [`advanced`] is for programs that
+//! filter senders, save large messages as they come, or continue an upload after a restart.
+
+// | file | content |
+// |---|---|
+// | `client`, `options`, `observer` | the entry to everything else, its settings, and what it reports |
+// | `url`, `mailbox_url` | the address of a relay, and that address with a Noise key |
+// | `socket`, `arrivals` | opens a WebSocket, with TLS if necessary; notes when bytes have last arrived |
+// | `connection` | writes and reads the frames of the mailbox protocol |
+// | `session` | proves that the client has its key, and notices when a node stops answering |
+// | `tokens` | asks the application for tokens, and renews them |
+// | `dialer` | picks a node, and decides when to try again and when to give up |
+// | `outbox`, `source` | sends messages, and reads their contents |
+// | `inbox`, `message`, `assembly`, `parts` | receive messages, which consist of blobs, which may arrive in parts |
+// | `order` | holds a message back while an earlier one of its sender may still come |
+// | `acknowledgments` | asks the relay to delete handled blobs, again after a reconnect if necessary |
+// | `requests` | refuses senders, over the connection on which a client receives |
+// | `files`, `download` | send and fetch one attachment |
+// | `transfers`, `pipeline`, `window` | the requests about attachments, and their connection |
+// | `error`, `reasons` | why something fails, and what the relay's refusals mean |
+//
+// The hidden modules are shared with the load generator and the demo, and may change in any release.
 
 mod acknowledgments;
 mod arrivals;
-pub mod assembly;
+mod assembly;
+mod client;
+#[doc(hidden)]
 pub mod connection;
-pub mod dialer;
+mod dialer;
+mod download;
+#[doc(hidden)]
 pub mod error;
-pub mod inbox;
+mod files;
+mod inbox;
+#[doc(hidden)]
 pub mod mailbox_url;
+mod message;
+mod observer;
+mod options;
 mod order;
-pub mod outbox;
+mod outbox;
 mod parts;
 mod pipeline;
-pub mod reasons;
-pub mod requests;
+mod reasons;
+mod requests;
 mod session;
+#[doc(hidden)]
 pub mod socket;
-mod stores;
-pub mod transfers;
-mod upload;
+mod source;
+mod tokens;
+mod transfers;
+#[doc(hidden)]
 pub mod url;
 mod window;
 
-/// Shows the user how sending or receiving is going.
-pub trait Observer: Send + Sync {
-    /// Reports that `done` of `total` bytes of a message have been transferred. A stream has no total.
-    fn progress(&self, done: u64, total: Option<u64>);
+pub use client::Client;
+pub use download::Download;
+#[doc(inline)]
+pub use error::{Error, Refusal};
+pub use files::OutgoingFile;
+pub use inbox::Inbox;
+pub use message::Message;
+pub use observer::Observer;
+pub use options::Options;
+pub use outbox::{Outcome, Outgoing, Sending};
+pub use reasons::Reason;
+#[doc(inline)]
+pub use waystation_crypto::identity::{ClientId, Identity, KeyError};
+#[doc(inline)]
+pub use waystation_wire::attachment::{AttachmentId, Pointer};
+#[doc(inline)]
+pub use waystation_wire::blob::MessageId;
 
-    /// Reports an obstacle that the client is trying to get past. The text is safe for a terminal.
-    fn warn(&self, text: &str);
+/// Finer control than most applications need. The commands `send` and `receive` use all of it.
+pub mod advanced {
+    pub use crate::assembly::Incomplete;
+    pub use crate::files::{FileUpload, Progress};
+    pub use crate::inbox::{Event, Wanted};
+    pub use crate::outbox::MAX_RECIPIENTS;
+    pub use crate::requests::{Answer, Request};
+    pub use crate::source::Source;
+    pub use crate::transfers::{Transfers, Turn};
+    #[doc(inline)]
+    pub use waystation_domain::{clock::Millis, mailbox::BlobId};
+    #[doc(inline)]
+    pub use waystation_wire::blob::{Chunk, Kind, MAX_MESSAGE_BYTES, Unreadable};
+    #[doc(inline)]
+    pub use waystation_wire::vauchi::extensions::RefusedSender;
 }

@@ -1,5 +1,5 @@
 //! The task that owns a connection for attachments alone, so that no message queues behind their chunks. It connects on
-//! demand, and carries the requests of several transfers at once.
+//! demand, carries the requests of several transfers at once, and closes when it has been idle.
 //!
 //! Every request is safe to repeat at any node, so one stays in the queue until it has succeeded, has run out of
 //! patience, or is no longer awaited. Small requests pass the chunks that are not sent yet. A file can therefore be
@@ -7,22 +7,25 @@
 
 use std::collections::VecDeque;
 use std::future::pending;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::join_all;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::dialer::{Dialer, GaveUp};
-use super::error::{ClientError, TransferError};
-use super::reasons;
+use super::dialer::Dialer;
+use super::error::{About, ClientError, Error, Refusal};
+use super::outbox::Outbox;
+use super::reasons::Reason;
 use super::session::Session;
 use super::window::Window;
 use waystation_platform::backoff::Backoff;
 use waystation_wire::vauchi::handshake::Handshake;
 use waystation_wire::vauchi::payload::ClientPayload;
-use waystation_wire::vauchi::reply::{Refusal, Reply, Terms};
+use waystation_wire::vauchi::reply::{self, Reply, Terms};
 
 /// The bounds of the pause after a refusal that gives no time itself.
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);
@@ -34,8 +37,11 @@ const MOVE_INTERVAL: Duration = Duration::from_secs(10);
 /// A request counts as failing once this many connections have broken while it was waiting for its answer.
 const MAX_BREAKS: u32 = 5;
 
+/// The connection is closed after this long without a request, unless a transfer has only paused.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// The chunk of a fetch, or no bytes for any other request that has succeeded.
-pub(super) type Answer = Result<Bytes, TransferError>;
+pub(super) type Answer = Result<Bytes, Error>;
 
 #[derive(Debug)]
 pub(super) struct Request {
@@ -49,13 +55,10 @@ pub(super) struct Request {
 }
 
 /// What the task shares with its users.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Shared {
-    /// A dialer for the node of the latest connection.
-    pub(super) dialer: Dialer,
-    /// The terms of that node, and the number of connections so far.
+    /// The terms of the latest connection.
     pub(super) terms: Terms,
-    pub(super) connections: u64,
     pub(super) window: Window,
     /// The bytes of the chunks whose answers the users have yet to take.
     pub(super) reserved: usize,
@@ -70,7 +73,12 @@ struct Queued {
 
 pub(super) struct Pipeline {
     dialer: Dialer,
+    outbox: Outbox,
     shared: watch::Sender<Shared>,
+    /// Each transfer that has not ended holds a clone.
+    pub(super) users: Arc<()>,
+    /// The time at which an idle task starts afresh.
+    reset_at: Option<Instant>,
     session: Option<Session>,
     /// The requests that have not ended, beginning with those in flight.
     queue: VecDeque<Queued>,
@@ -85,11 +93,13 @@ pub(super) struct Pipeline {
 }
 
 impl Pipeline {
-    pub(super) fn new(shared: watch::Sender<Shared>) -> Self {
-        let dialer = shared.borrow().dialer.clone();
+    pub(super) fn new(dialer: Dialer, outbox: Outbox, shared: watch::Sender<Shared>) -> Self {
         Self {
             dialer,
+            outbox,
             shared,
+            users: Arc::default(),
+            reset_at: None,
             session: None,
             queue: VecDeque::new(),
             sent: VecDeque::new(),
@@ -113,12 +123,18 @@ impl Pipeline {
     async fn step(&mut self, requests: &mut mpsc::UnboundedReceiver<Request>) {
         self.tidy();
         if self.session.is_none() && self.next_is_due() {
-            return self.connect().await.unwrap_or_else(|gave_up| self.fail_all(&gave_up));
+            return self.connect().await;
         }
         if let Err(error) = self.fill_window() {
             return self.lose_session(error);
         }
-        let wake_at = self.next_attempt().filter(|at| *at > Instant::now());
+        let now = Instant::now();
+        if !self.queue.is_empty() {
+            self.reset_at = Some(now + IDLE_TIMEOUT);
+        } else if self.reset_at.take_if(|at| *at <= now).is_some() {
+            return self.reset().await;
+        }
+        let wake_at = if self.queue.is_empty() { self.reset_at } else { self.next_attempt().filter(|at| *at > now) };
         let reply = async {
             match &mut self.session {
                 Some(session) => session.next().await,
@@ -127,7 +143,11 @@ impl Pipeline {
         };
         tokio::select! {
             biased;
-            Some(request) = requests.recv() => self.queue.push_back(Queued { request, refused: None, breaks: 0 }),
+            Some(request) = requests.recv() => {
+                let arrived = [request].into_iter().chain(std::iter::from_fn(|| requests.try_recv().ok()));
+                self.queue.extend(arrived.map(|request| Queued { request, refused: None, breaks: 0 }));
+                self.reset_at = Some(Instant::now() + IDLE_TIMEOUT);
+            }
             reply = reply => match reply {
                 Ok(reply) => self.take(reply),
                 Err(error) => self.lose_session(error),
@@ -159,15 +179,35 @@ impl Pipeline {
         self.queue.len() > self.sent.len() && self.next_attempt().is_none_or(|at| at <= Instant::now())
     }
 
-    async fn connect(&mut self) -> Result<(), GaveUp> {
-        let session = self.dialer.connect(&Handshake { send_only: true, ..Handshake::default() }).await?;
-        self.shared.send_modify(|shared| {
-            (shared.dialer, shared.terms) = (self.dialer.clone(), session.terms.clone());
-            shared.dialer.progressed();
-            shared.connections += 1;
-        });
-        self.session = Some(session);
-        Ok(())
+    /// Opens a connection, unless nobody awaits the requests any more.
+    async fn connect(&mut self) {
+        let wishes = Handshake { send_only: true, ..Handshake::default() };
+        let connected = tokio::select! {
+            connected = self.dialer.connect(&wishes) => connected,
+            _ = join_all(self.queue.iter_mut().map(|it| it.request.answer.closed())) => return,
+        };
+        self.reset_at = Some(Instant::now() + IDLE_TIMEOUT);
+        match connected {
+            Ok(session) => {
+                self.shared.send_modify(|shared| shared.terms = session.terms.clone());
+                self.session = Some(session);
+            }
+            Err(gave_up) => self.fail_all(&gave_up),
+        }
+    }
+
+    /// Closes the idle connection, and gives the next transfer the whole time for retries.
+    async fn reset(&mut self) {
+        if Arc::strong_count(&self.users) > 1 {
+            self.reset_at = Some(Instant::now() + IDLE_TIMEOUT);
+            return;
+        }
+        self.dialer.progressed();
+        self.backoff.reset();
+        self.rewind();
+        if let Some(session) = self.session.take() {
+            session.close().await;
+        }
     }
 
     fn fill_window(&mut self) -> Result<(), ClientError> {
@@ -201,7 +241,7 @@ impl Pipeline {
             Reply::Answer { message_id, refusal: Some(refusal) }
                 if is_awaited(&message_id) || (message_id.is_empty() && !self.sent.is_empty()) =>
             {
-                self.refused(refusal);
+                self.refused(&refusal);
             }
             _ => {}
         }
@@ -219,23 +259,27 @@ impl Pipeline {
     }
 
     /// Schedules another attempt at the oldest request, or gives it up.
-    fn refused(&mut self, Refusal { reason, retry_after }: Refusal) {
+    fn refused(&mut self, refusal: &reply::Refusal) {
         let (now, Some(oldest)) = (Instant::now(), self.queue.front_mut()) else { return };
-        let moves = matches!(reason.as_str(), "node_full" | "unavailable") && self.may_move_at <= now;
-        self.paused_until = retry_after.filter(|_| reason == "rate_limited").map(|wait| now + wait);
+        let (retry_after, refusal) = (refusal.retry_after, Refusal::new(refusal, About::Attachment));
+        let (reason, is_full) = (&refusal.reason, refusal.reason.is_full());
+        let may_move = self.may_move_at <= now && self.dialer.nodes() > 1;
+        let moves = may_move && matches!(reason, Reason::NodeFull | Reason::Unavailable);
+        self.paused_until = retry_after.filter(|_| *reason == Reason::RateLimited).map(|wait| now + wait);
         let since = oldest.refused.map_or(now, |(since, _)| since);
-        let may_pass = retry_after.is_some() || reasons::is_full(&reason);
-        let error = TransferError::Refused { reason, may_pass };
-        if !may_pass || now - since >= oldest.request.patience {
+        let waits = refusal.may_pass && (!is_full || moves || self.dialer.options.waits_for_room);
+        let error = Error::Refused(refusal);
+        if !waits || now - since >= oldest.request.patience {
             self.end_oldest(Err(error));
         } else {
-            let retry_at = now + retry_after.unwrap_or_else(|| self.backoff.next(1.0));
+            let retry_at = now + retry_after.filter(|_| !is_full).unwrap_or_else(|| self.backoff.next(1.0));
             if oldest.refused.replace((since, retry_at)).is_none() {
                 self.dialer.warn_once(format!("waiting, because {error}"));
             }
             self.rewind();
         }
-        if moves && self.dialer.nodes() > 1 {
+        if moves {
+            self.outbox.distrust();
             self.dialer.move_on(&ClientError::Closed);
             (self.session, self.may_move_at) = (None, now + MOVE_INTERVAL);
             self.rewind();
@@ -244,18 +288,19 @@ impl Pipeline {
 
     fn lose_session(&mut self, error: ClientError) {
         self.session = None;
+        self.outbox.distrust();
         self.rewind();
         let Some(oldest) = self.queue.front_mut() else { return };
         oldest.breaks += 1;
         if let Err(gave_up) = self.dialer.lost(&error) {
             self.fail_all(&gave_up);
         } else if oldest.breaks >= MAX_BREAKS && self.dialer.has_failed_for(oldest.request.patience) {
-            self.end_oldest(Err(TransferError::Broken(error)));
+            self.end_oldest(Err(Error::Broken(format!("the connection keeps breaking: {error}"))));
         }
     }
 
-    fn fail_all(&mut self, gave_up: &GaveUp) {
-        self.queue.drain(..).for_each(|it| drop(it.request.answer.send(Err(gave_up.clone().into()))));
+    fn fail_all(&mut self, gave_up: &Error) {
+        self.queue.drain(..).for_each(|it| drop(it.request.answer.send(Err(gave_up.clone()))));
     }
 
     fn end_oldest(&mut self, answer: Answer) {
@@ -279,17 +324,16 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_time_to_retry_outlasts_a_request_that_is_given_up() {
-        let (dialer, terms, window) = (crate::dialer::tests::failing(), Terms::default(), Window::default());
-        let (retry_for, begun) = (dialer.retry_for(), Instant::now());
-        let shared = watch::Sender::new(Shared { dialer, terms, connections: 0, window, reserved: 0 });
-        let mut pipeline = Pipeline::new(shared);
+        let dialer = crate::dialer::tests::failing();
+        let (retry_for, begun) = (dialer.options.retry_for, Instant::now());
+        let mut pipeline = Pipeline::new(dialer.clone(), Outbox::new(dialer), watch::Sender::default());
         let [first, second] = [(); 2].map(|()| {
             let (answer, answered) = oneshot::channel();
             let request = Request { payload: None, bytes: 0, patience: Duration::ZERO, answer };
             pipeline.queue.push_back(Queued { request, refused: None, breaks: 0 });
             answered
         });
-        pipeline.refused(Refusal { reason: "rate_limited".to_owned(), retry_after: Some(3 * retry_for) });
+        pipeline.refused(&reply::Refusal { reason: "rate_limited".to_owned(), retry_after: Some(3 * retry_for) });
         first.await.unwrap().unwrap_err();
         tokio::spawn(pipeline.run(mpsc::unbounded_channel().1, CancellationToken::new()));
         second.await.unwrap().unwrap_err();

@@ -4,7 +4,9 @@
 //! if not a single byte arrives while that ping is unanswered. An upload goes in fragments with a WebSocket ping after
 //! each, so the bytes that have left produce signs of life too.
 
+use std::future::pending;
 use std::num::NonZeroU64;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,13 +14,16 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::frame::Frame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::connection::{MailboxClient, Received, envelope};
 use super::error::ClientError;
 use super::mailbox_url::MailboxUrl;
-use super::reasons::OUTDATED_NODE;
+use super::reasons::Reason;
 use super::socket::{Access, ConnectOptions, OPEN_TIMEOUT, in_time};
+use super::tokens::{Token, Tokens};
 use waystation_crypto::identity::Identity;
+use waystation_domain::clock::Millis;
 use waystation_platform::time;
 use waystation_wire::vauchi::extensions::Extensions;
 use waystation_wire::vauchi::handshake::Handshake;
@@ -49,7 +54,6 @@ const HEARTBEAT_ID: &str = "heartbeat";
 const CODES_WITH_REASON: [u16; 5] = [1013, 4400, 4401, 4403, 4429];
 
 /// A connection whose handshake is complete.
-#[derive(Debug)]
 pub(super) struct Session {
     client: MailboxClient,
     /// The limits of the node.
@@ -57,6 +61,8 @@ pub(super) struct Session {
     /// The time that a request and its answer took during the handshake, which has two of each.
     pub(super) round_trip: Duration,
     heartbeat: Heartbeat,
+    /// Waits for the token that follows the one in use, if the connection needs one.
+    renewal: Option<(Arc<Tokens>, AbortOnDropHandle<Token>)>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -71,17 +77,25 @@ impl Session {
     /// Connects and proves the key. `wishes` has the members of the handshake that differ between sender and recipient.
     pub(super) async fn open(
         url: &MailboxUrl,
+        socket: ConnectOptions,
         access: &Access,
         identity: &Identity,
         wishes: Handshake<'_>,
     ) -> Result<Self, ClientError> {
-        let client = MailboxClient::open(url, ConnectOptions::BULK, access).await.map_err(with_reason)?;
+        let client = MailboxClient::open(url, socket, access).await.map_err(with_reason)?;
         let (began, round_trip) = (Instant::now(), Duration::ZERO);
-        let mut session = Self { client, terms: Terms::default(), round_trip, heartbeat: Heartbeat::DueAt(began) };
+        let mut session =
+            Self { client, terms: Terms::default(), round_trip, heartbeat: Heartbeat::DueAt(began), renewal: None };
         session.terms = session.shake_hands(identity, wishes).await?;
         session.round_trip = began.elapsed() / 2;
         session.heartbeat = Heartbeat::DueAt(Instant::now() + session.heartbeat_interval());
         Ok(session)
+    }
+
+    /// Gives the node another token before the one with this expiry has run out.
+    pub(super) fn renew_before(&mut self, expires_at: Option<Millis>, tokens: Arc<Tokens>) {
+        let successor = |expires_at| AbortOnDropHandle::new(tokio::spawn(tokens.clone().successor(expires_at)));
+        self.renewal = expires_at.map(successor).map(|task| (tokens, task));
     }
 
     /// Queues a request, which is written during the following calls of [`Session::next`].
@@ -116,10 +130,15 @@ impl Session {
             }
             let (Heartbeat::DueAt(deadline) | Heartbeat::UnansweredUntil(deadline)) = self.heartbeat;
             let is_unanswered = matches!(self.heartbeat, Heartbeat::UnansweredUntil(_));
-            // Reading goes first, because the answer may have arrived while the caller was busy.
+            // Reading goes before the timer, because the answer may have arrived while the caller was busy.
             tokio::select! {
                 biased;
-                reply = self.read() => {
+                renewed = renewed(&mut self.renewal) => if let Some((token, tokens)) = renewed {
+                    // The node does not answer. If it refuses the token, it closes the connection.
+                    self.client.enqueue(Message::text(String::from_utf8_lossy(token.header.as_bytes()).into_owned()));
+                    self.renew_before(token.expires_at, tokens);
+                },
+                reply = read(&mut self.client) => {
                     if matches!(&reply, Ok(Reply::Pong(id)) if id == HEARTBEAT_ID) {
                         self.heartbeat = Heartbeat::DueAt(Instant::now() + self.heartbeat_interval());
                     } else if is_unanswered {
@@ -155,24 +174,17 @@ impl Session {
             Handshake { client_id, features: Extensions::ALL, suppress_presence: true, to_keys: true, ..wishes };
         let proof = Proof::ask_for_challenge(key, rand::random(), time::now().0 / 1000);
         self.send("handshake", ClientPayload::Handshake(handshake.clone().with_proof(&proof)))?;
-        let mut reply = in_time(OPEN_TIMEOUT, self.read()).await?;
+        let mut reply = in_time(OPEN_TIMEOUT, read(&mut self.client)).await?;
         if let Reply::Challenge(challenge) = reply {
             let signature = Some(hex::encode(Proof::sign_response(key, &challenge)).into());
             self.send("response", ClientPayload::Handshake(Handshake { signature, ..handshake }))?;
-            reply = in_time(OPEN_TIMEOUT, self.read()).await?;
+            reply = in_time(OPEN_TIMEOUT, read(&mut self.client)).await?;
         }
         match reply {
             Reply::Welcome(terms) if terms.offers(REQUIRED_FEATURE) => Ok(terms),
-            Reply::Welcome(_) => Err(ClientError::Denied(OUTDATED_NODE.to_owned())),
+            Reply::Welcome(_) => Err(ClientError::Denied(Reason::OutdatedNode.name().to_owned())),
             Reply::Answer { refusal: Some(refusal), .. } => Err(ClientError::Denied(refusal.reason)),
             _ => Err(ClientError::Protocol),
-        }
-    }
-
-    async fn read(&mut self) -> Result<Reply, ClientError> {
-        match self.client.receive().await.map_err(with_reason)? {
-            Received::Frame(frame) => Reply::decode(&frame).map_err(|_| ClientError::Protocol),
-            Received::Pong => Ok(Reply::Other),
         }
     }
 
@@ -180,6 +192,20 @@ impl Session {
         let idle_timeout = Duration::from_millis(self.terms.idle_timeout_ms.unwrap_or(u64::MAX).max(1000));
         HEARTBEAT_INTERVAL.min(idle_timeout / 3)
     }
+}
+
+async fn read(client: &mut MailboxClient) -> Result<Reply, ClientError> {
+    match client.receive().await.map_err(with_reason)? {
+        Received::Frame(frame) => Reply::decode(&frame).map_err(|_| ClientError::Protocol),
+        Received::Pong => Ok(Reply::Other),
+    }
+}
+
+/// Takes the new token once there is one. Cancel-safe.
+async fn renewed(renewal: &mut Option<(Arc<Tokens>, AbortOnDropHandle<Token>)>) -> Option<(Token, Arc<Tokens>)> {
+    let Some((_, task)) = renewal else { return pending().await };
+    let token = task.await.ok();
+    token.zip(renewal.take().map(|(tokens, _)| tokens))
 }
 
 /// Returns the lifetime that a frame needs to expire at this time.
@@ -214,6 +240,7 @@ mod tests {
             terms: Terms::default(),
             round_trip: Duration::ZERO,
             heartbeat: Heartbeat::DueAt(due),
+            renewal: None,
         };
         assert!(matches!(session.next().await, Err(ClientError::TimedOut { .. })));
         // A clock that is paused between two milliseconds makes each timer one millisecond late.

@@ -29,6 +29,9 @@ pub const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// that hangs still accepts connections.
 const OPEN_DELAY: Duration = Duration::from_secs(3);
 
+/// Frames are collected until they are flushed or exceed this size, so that short ones share a write.
+const WRITE_BYTES: usize = 32 * 1024;
+
 /// Timeout for the relay's half of the closing handshake.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -54,25 +57,19 @@ impl ConnectOptions {
 }
 
 /// Everything beyond the URL that a client needs to get into a relay.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Access {
-    /// The certificate authorities and the proxy for `wss://` URLs.
-    pub outbound: Outbound,
+    /// The certificate authorities and the proxy for `wss://` URLs, unless they are the public ones and none.
+    pub(super) outbound: Option<Outbound>,
     /// The value of the header `Authorization`, for a relay that requires a token.
-    pub authorization: Option<HeaderValue>,
+    pub(super) authorization: Option<HeaderValue>,
     /// Shared by the connections that one client has at a time.
     pub(super) busy_at: Option<BusyAt>,
 }
 
-/// The default trusts the public authorities and the machine's, and has neither a proxy nor a token.
-impl Default for Access {
-    fn default() -> Self {
-        static PUBLIC: LazyLock<Outbound> = LazyLock::new(|| {
-            Outbound::direct(waystation_outbound::public_roots(&waystation_platform::process_environment()))
-        });
-        Self { outbound: PUBLIC.clone(), authorization: None, busy_at: None }
-    }
-}
+/// Trusts the public authorities and the machine's, and has no proxy.
+static PUBLIC: LazyLock<Outbound> =
+    LazyLock::new(|| Outbound::direct(waystation_outbound::public_roots(&waystation_platform::process_environment())));
 
 /// A TCP connection, with or without TLS.
 pub trait Transport: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin {}
@@ -108,12 +105,13 @@ async fn open_in(
     options: ConnectOptions,
     access: &Access,
 ) -> Result<WebSocket, ClientError> {
-    let config = WebSocketConfig::default().read_buffer_size(options.read_buffer_bytes).write_buffer_size(0);
+    let config = WebSocketConfig::default().read_buffer_size(options.read_buffer_bytes).write_buffer_size(WRITE_BYTES);
     let mut request = websocket_url.into_client_request()?;
     request.headers_mut().insert(USER_AGENT, HeaderValue::from_static(waystation_outbound::USER_AGENT));
     request.headers_mut().extend(access.authorization.clone().map(|value| (AUTHORIZATION, value)));
     let transport: Box<dyn Transport> = if url.is_tls() {
-        let connected = access.outbound.connect_tls(&url.authority(), order, OPEN_TIMEOUT).await;
+        let outbound = access.outbound.as_ref().unwrap_or_else(|| &PUBLIC);
+        let connected = outbound.connect_tls(&url.authority(), order, OPEN_TIMEOUT).await;
         Box::new(connected.map_err(|error| ClientError::Tls(with_causes(&*error)))?)
     } else {
         Box::new(connect_tcp(&url.authority(), order, options.source).await?)

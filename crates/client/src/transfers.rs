@@ -5,8 +5,7 @@
 
 use std::collections::VecDeque;
 use std::future::pending;
-use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::sync::{Mutex, OwnedMutexGuard, mpsc, oneshot, watch};
@@ -14,8 +13,11 @@ use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::dialer::Dialer;
-use super::error::{ClientError, TransferError};
+use super::error::{Error, Refusal};
+use super::options::Options;
+use super::outbox::Outbox;
 use super::pipeline::{Answer, Pipeline, Request, Shared};
+use super::reasons::Reason;
 use super::session::ttl_secs;
 use waystation_crypto::identity::ClientId;
 use waystation_wire::attachment::{AttachmentId, CHUNK_BYTES, MAX_CHUNKS, OVERHEAD_BYTES, Pointer, USUAL_CHUNK_BYTES};
@@ -29,8 +31,11 @@ const MIN_CHUNK_BYTES: usize = 32 << 10;
 /// A client's access to attachments. Clones share the connection, which ends with the last of them.
 #[derive(Debug, Clone)]
 pub struct Transfers {
+    own_id: ClientId,
+    pub(super) options: Arc<Options>,
     requests: mpsc::UnboundedSender<Request>,
     shared: watch::Sender<Shared>,
+    users: Weak<()>,
     turns: Arc<Mutex<()>>,
     stop: Arc<DropGuard>,
 }
@@ -38,9 +43,12 @@ pub struct Transfers {
 /// The right to send the requests for chunks, which transfers get in the order in which they have asked for it.
 pub type Turn = OwnedMutexGuard<()>;
 
+/// Keeps the connection open while a transfer pauses.
+pub(super) type InUse = Option<Arc<()>>;
+
 /// A request whose answer has not been taken. Dropping it gives the request up.
 #[derive(Debug)]
-struct Asked {
+pub(super) struct Asked {
     answer: oneshot::Receiver<Answer>,
     bytes: usize,
     shared: watch::Sender<Shared>,
@@ -53,33 +61,26 @@ impl Drop for Asked {
 }
 
 /// Takes the answer to the oldest request, and never returns if there is none. Cancel-safe.
-async fn oldest_answer(asked: &mut VecDeque<Asked>) -> Answer {
+pub(super) async fn oldest_answer(asked: &mut VecDeque<Asked>) -> Answer {
     let Some(oldest) = asked.front_mut() else { return pending().await };
-    let answer = (&mut oldest.answer).await.unwrap_or(Err(TransferError::Broken(ClientError::Closed)));
+    let answer = (&mut oldest.answer).await.unwrap_or(Err(Error::Closed));
     asked.pop_front();
     answer
 }
 
 impl Transfers {
-    /// Uses the relay and the key of `dialer`, and connects at the first request.
-    #[must_use]
-    pub fn new(dialer: &Dialer) -> Self {
-        let (dialer, (terms, window)) = (dialer.for_another_connection(), Default::default());
-        let shared = watch::Sender::new(Shared { dialer, terms, connections: 0, window, reserved: 0 });
+    /// Connects at the first request.
+    pub(super) fn new(dialer: Dialer, outbox: Outbox) -> Self {
+        let (own_id, options, shared) = (dialer.identity.id(), dialer.options.clone(), watch::Sender::default());
         let ((requests, received), stop) = (mpsc::unbounded_channel(), CancellationToken::new());
-        tokio::spawn(Pipeline::new(shared.clone()).run(received, stop.clone()));
-        Self { requests, shared, turns: Arc::default(), stop: stop.drop_guard().into() }
+        let pipeline = Pipeline::new(dialer, outbox, shared.clone());
+        let users = Arc::downgrade(&pipeline.users);
+        tokio::spawn(pipeline.run(received, stop.clone()));
+        Self { own_id, options, requests, shared, users, turns: Arc::default(), stop: stop.drop_guard().into() }
     }
 
-    /// Returns a dialer that knows the node of the latest connection.
-    #[must_use]
-    pub fn dialer(&self) -> Dialer {
-        self.shared.borrow().dialer.clone()
-    }
-
-    /// Waits until more than `earlier` connections have been opened, and returns their number.
-    pub(super) async fn connected_after(&self, earlier: u64) -> u64 {
-        self.shared.subscribe().wait_for(|shared| shared.connections > earlier).await.map_or(0, |it| it.connections)
+    pub(super) fn in_use(&self) -> InUse {
+        self.users.upgrade()
     }
 
     /// Waits until the earlier transfers have sent all their requests for chunks.
@@ -88,7 +89,7 @@ impl Transfers {
     }
 
     /// Returns the size of a new attachment's chunks, and the largest file that the node takes.
-    pub async fn limits(&self) -> Result<(u32, u64), TransferError> {
+    pub(super) async fn limits(&self) -> Result<(u32, u64), Error> {
         oldest_answer(&mut [self.request(None, 0, Duration::MAX)].into()).await?;
         let terms = &self.shared.borrow().terms;
         let room = terms.blob_bytes.unwrap_or(usize::MAX).saturating_sub(OVERHEAD_BYTES);
@@ -97,20 +98,21 @@ impl Transfers {
     }
 
     /// Stores sealed chunks, each with its index, until their channel closes. `on_stored` is called for each in order.
-    pub async fn store(
+    pub(super) async fn store(
         &self,
         id: AttachmentId,
         mut chunks: mpsc::Receiver<(u32, Vec<u8>)>,
         mut turn: Option<Turn>,
         expires_at: Option<Instant>,
         mut on_stored: impl FnMut(),
-    ) -> Result<(), TransferError> {
-        let (mut is_open, mut asked, patience) = (true, VecDeque::new(), self.retry_for());
+    ) -> Result<(), Error> {
+        let (mut is_open, mut asked, patience) = (true, VecDeque::new(), self.options.retry_for);
         while is_open || !asked.is_empty() {
+            let is_only_chunk = asked.is_empty();
             tokio::select! {
                 biased;
                 stored = oldest_answer(&mut asked) => stored.map(|_| on_stored())?,
-                chunk = async { self.room().await; chunks.recv().await }, if is_open => {
+                chunk = async { self.room(is_only_chunk).await; chunks.recv().await }, if is_open => {
                     let Some((index, chunk)) = chunk else {
                         is_open = false;
                         drop(turn.take());
@@ -127,104 +129,93 @@ impl Transfers {
 
     /// Ends an upload if all its chunks are found. The relay keeps it until these recipients have released it. A store
     /// that does not answer is awaited for the time of `patience`.
-    pub async fn finish(
+    pub(super) async fn finish(
         &self,
         file: &Pointer,
         recipients: &[ClientId],
         expires_at: Option<Instant>,
         patience: Duration,
-    ) -> Result<(), TransferError> {
-        let (began, retry_for) = (Instant::now(), self.retry_for());
+    ) -> Result<(), Error> {
+        let (began, retry_for) = (Instant::now(), self.options.retry_for);
         loop {
             let (recipient_ids, chunks) = (recipients.iter().map(|to| to.0).collect(), Some(file.chunks().into()));
             let finish =
                 AttachmentFinish { attachment_id: file.id.0, recipient_ids, chunks, ttl_secs: ttl_secs(expires_at) };
-            match self.ask(ClientPayload::AttachmentFinish(finish), patience.min(retry_for)).await {
-                Err(TransferError::Refused { reason, .. }) if reason == "not_found" || reason == "unavailable" => {
-                    return Err(TransferError::Incomplete);
+            match self.ask(ClientPayload::AttachmentFinish(finish), patience).await {
+                Err(Error::Refused(Refusal { reason: Reason::NotFound | Reason::Unavailable, .. })) => {
+                    return Err(Error::ChunksMissing);
                 }
-                Err(TransferError::Refused { may_pass: true, .. } | TransferError::Broken(_))
+                Err(Error::Refused(it)) if it.reason.is_full() && !self.options.waits_for_room => {
+                    return Err(Error::Refused(it));
+                }
+                Err(Error::Refused(Refusal { may_pass: true, .. }) | Error::Broken(_))
                     if began.elapsed() < retry_for => {}
                 ended => return ended,
             }
         }
     }
 
-    /// Fails unless the relay has the first chunk of one of this client's attachments.
-    pub async fn find(&self, id: AttachmentId) -> Result<(), TransferError> {
+    /// Looks for the first chunk of one of this client's attachments.
+    ///
+    /// # Errors
+    /// Unless the relay has it.
+    pub async fn find(&self, id: AttachmentId) -> Result<(), Error> {
         let began = Instant::now();
         loop {
-            let fetch = AttachmentFetch { owner_id: self.own_id().0, attachment_id: id.0, index: 0 };
+            let fetch = AttachmentFetch { owner_id: self.own_id.0, attachment_id: id.0, index: 0 };
             match self.ask(ClientPayload::AttachmentFetch(fetch), Duration::ZERO).await {
                 // The chunk is there, but does not fit a frame of Noise.
-                Err(TransferError::Refused { reason, .. }) if reason == "too_large" => return Ok(()),
-                Err(TransferError::Refused { reason, may_pass: true })
-                    if reason == "rate_limited" && began.elapsed() < self.retry_for() => {}
+                Err(Error::Refused(Refusal { reason: Reason::TooLarge, .. })) => return Ok(()),
+                Err(Error::Refused(Refusal { reason: Reason::RateLimited, may_pass: true, .. }))
+                    if began.elapsed() < self.options.retry_for => {}
                 other => return other,
             }
         }
     }
 
     /// Deletes one of this client's attachments, whether it is finished or not.
-    pub async fn withdraw(&self, id: AttachmentId) -> Result<(), TransferError> {
+    pub(super) async fn withdraw(&self, id: AttachmentId) -> Result<(), Error> {
         let withdraw = AttachmentWithdraw { attachment_id: id.0 };
-        self.ask(ClientPayload::AttachmentWithdraw(withdraw), self.retry_for()).await
+        self.ask(ClientPayload::AttachmentWithdraw(withdraw), self.options.retry_for).await
     }
 
     /// Releases one of this client's attachments for a recipient who could not be told of it.
-    pub async fn release_for(&self, id: AttachmentId, recipient: ClientId) -> Result<(), TransferError> {
-        let owner_id = self.own_id().0;
+    pub(super) async fn release_for(&self, id: AttachmentId, recipient: ClientId) -> Result<(), Error> {
+        let owner_id = self.own_id.0;
         let release = AttachmentRelease { owner_id, attachment_id: id.0, recipient_id: Some(recipient.0) };
-        self.ask(ClientPayload::AttachmentRelease(release), self.retry_for()).await
+        self.ask(ClientPayload::AttachmentRelease(release), self.options.retry_for).await
     }
 
-    /// Says that this client has fetched or declined an attachment. The caller retries a refusal.
-    pub async fn release(&self, owner: ClientId, id: AttachmentId) -> Result<(), TransferError> {
+    /// Says that this client has fetched or declined an attachment.
+    ///
+    /// # Errors
+    /// If a failure that may pass outlasts `patience`.
+    pub async fn release(&self, owner: ClientId, id: AttachmentId, patience: Duration) -> Result<(), Error> {
         let release = AttachmentRelease { owner_id: owner.0, attachment_id: id.0, recipient_id: None };
-        match self.ask(ClientPayload::AttachmentRelease(release), Duration::ZERO).await {
+        match self.ask(ClientPayload::AttachmentRelease(release), patience).await {
             // The relay keeps nothing for this client, for example because the sender has not listed it.
-            Err(TransferError::Refused { may_pass: false, .. }) => Ok(()),
+            Err(Error::Refused(Refusal { may_pass: false, .. })) => Ok(()),
             other => other,
         }
     }
 
-    /// Starts to fetch the chunks of a file that have these indices. A failure that may pass is retried for the first
-    /// time in `patience` at the first chunk, and for the second at the others.
-    pub fn download<'a>(
-        &'a self,
-        owner: ClientId,
-        pointer: &'a Pointer,
-        chunks: Range<u32>,
-        patience: [Duration; 2],
-    ) -> Download<'a> {
-        let patience = patience.map(|time| time.min(self.retry_for()));
-        Download { transfers: self, owner, pointer, unasked: chunks, asked: VecDeque::new(), patience, turn: None }
-    }
-
     /// Closes the connection. All later requests fail, also those of the clones.
-    pub async fn close(&self) {
+    pub(super) async fn close(&self) {
         self.stop.token().cancel();
         self.requests.closed().await;
     }
 
-    fn own_id(&self) -> ClientId {
-        self.shared.borrow().dialer.identity.id()
+    /// Waits until the window has room for another chunk. A transfer's only chunk does not wait, because the window may
+    /// be full of the chunks of a download that nobody reads.
+    pub(super) async fn room(&self, is_only_chunk: bool) {
+        drop(self.shared.subscribe().wait_for(|shared| is_only_chunk || shared.window.has_room(shared.reserved)).await);
     }
 
-    fn retry_for(&self) -> Duration {
-        self.shared.borrow().dialer.retry_for()
-    }
-
-    /// Waits until the window has room for another chunk.
-    async fn room(&self) {
-        drop(self.shared.subscribe().wait_for(|shared| shared.window.has_room(shared.reserved)).await);
-    }
-
-    async fn ask(&self, request: ClientPayload<'static>, patience: Duration) -> Result<(), TransferError> {
+    async fn ask(&self, request: ClientPayload<'static>, patience: Duration) -> Result<(), Error> {
         oldest_answer(&mut [self.request(Some(request), 0, patience)].into()).await.map(drop)
     }
 
-    fn request_chunk(&self, payload: ClientPayload<'static>, bytes: usize, patience: Duration) -> Asked {
+    pub(super) fn request_chunk(&self, payload: ClientPayload<'static>, bytes: usize, patience: Duration) -> Asked {
         self.request(Some(payload), bytes.max(MIN_CHUNK_BYTES), patience)
     }
 
@@ -232,55 +223,7 @@ impl Transfers {
         let (answer, answered) = oneshot::channel();
         self.shared.send_modify(|shared| shared.reserved += bytes);
         // If the connection is closed, the missing answer says so.
-        drop(self.requests.send(Request { payload, bytes, patience, answer }));
+        drop(self.requests.send(Request { payload, bytes, patience: patience.min(self.options.retry_for), answer }));
         Asked { answer: answered, bytes, shared: self.shared.clone() }
-    }
-}
-
-/// The chunks of one file, in their order.
-#[derive(Debug)]
-pub struct Download<'a> {
-    transfers: &'a Transfers,
-    owner: ClientId,
-    pointer: &'a Pointer,
-    /// The indices of the chunks that follow those in `asked`.
-    unasked: Range<u32>,
-    asked: VecDeque<Asked>,
-    patience: [Duration; 2],
-    /// The download's turn, which it ends once it has asked for all its chunks.
-    pub turn: Option<Turn>,
-}
-
-impl Download<'_> {
-    /// Returns the verified data of the next chunk.
-    pub async fn next(&mut self) -> Result<Option<Vec<u8>>, TransferError> {
-        let Self { transfers, owner, pointer, unasked, asked, patience: [patience, later], turn } = self;
-        let next = unasked.start - asked.len() as u32;
-        let chunk = loop {
-            turn.take_if(|_| Range::is_empty(unasked));
-            if Range::is_empty(unasked) && asked.is_empty() {
-                return Ok(None);
-            }
-            tokio::select! {
-                biased;
-                () = transfers.room(), if !Range::is_empty(unasked) => {
-                    let (index, bytes) = (unasked.start.into(), pointer.bytes_in(unasked.start));
-                    let fetch = AttachmentFetch { owner_id: owner.0, attachment_id: pointer.id.0, index };
-                    let patience = std::mem::replace(patience, *later);
-                    asked.push_back(transfers.request_chunk(ClientPayload::AttachmentFetch(fetch), bytes, patience));
-                    unasked.start += 1;
-                }
-                chunk = oldest_answer(asked) => break chunk?,
-            }
-        };
-        let data = pointer.open(next, &chunk).ok_or(TransferError::Altered)?;
-        let observer = transfers.shared.borrow().dialer.observer.clone();
-        observer.progress(pointer.offset(next + 1), Some(pointer.size));
-        Ok(Some(data))
-    }
-
-    /// Ends the download after the chunks that are on their way.
-    pub fn wind_down(&mut self) {
-        self.unasked.end = self.unasked.start;
     }
 }

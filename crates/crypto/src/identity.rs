@@ -3,8 +3,10 @@
 //! An id is an Ed25519 public key. The same key pair signs the handshake at the relay and, converted to X25519,
 //! encrypts messages. `clients/js/FORMATS.md` specifies the conversion and the saved form of a secret.
 
+use std::collections::HashMap;
 use std::fmt;
 use std::str::FromStr;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use dryoc::classic::crypto_box::{
     crypto_box_beforenm, crypto_box_detached_afternm_inplace, crypto_box_open_easy_afternm,
@@ -26,8 +28,11 @@ pub const NONCE_BYTES: usize = 24;
 /// Length of the authentication tag at the start of a box, in bytes.
 pub const TAG_BYTES: usize = 16;
 
+/// The most shared keys that an identity remembers. Agreeing on one takes as long as decrypting a hundred short messages.
+const MAX_SHARED_KEYS: usize = 4096;
+
 /// The id of a client and of its mailbox, which is its public key. It is written as 64 hex digits in lower case.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientId(pub [u8; PUBLIC_KEY_BYTES]);
 
 /// Why a text is no id or no secret. The messages never quote the text.
@@ -98,14 +103,26 @@ impl fmt::Display for ClientId {
     }
 }
 
-/// A client's key pair.
+/// A client's key pair. Whoever has it reads the client's messages, and can send in its name.
+#[derive(Clone)]
 pub struct Identity {
     seed: [u8; 32],
-    signing: SigningKey,
+    signing: Arc<SigningKey>,
     x25519_secret: [u8; 32],
+    shared_keys: Arc<Mutex<HashMap<ClientId, BoxKey>>>,
 }
 
 impl Identity {
+    /// Makes a new key pair. Save it with [`Identity::export_secret`], because no other key opens its mailbox.
+    ///
+    /// # Errors
+    /// [`KeyError::Seed`] if the system gives no random numbers.
+    pub fn generate() -> Result<Self, KeyError> {
+        let mut seed = [0; 32];
+        aws_lc_rs::rand::fill(&mut seed).map_err(|_| SeedRejected)?;
+        Self::from_seed(seed)
+    }
+
     /// Derives the key pair from an Ed25519 seed.
     ///
     /// # Errors
@@ -118,7 +135,7 @@ impl Identity {
         secret_key[32..].copy_from_slice(&signing.public_key().0);
         let mut x25519_secret = [0; 32];
         crypto_sign_ed25519_sk_to_curve25519(&mut x25519_secret, &secret_key);
-        Ok(Self { seed, signing, x25519_secret })
+        Ok(Self { seed, signing: signing.into(), x25519_secret, shared_keys: Arc::default() })
     }
 
     /// Reads the result of [`Identity::export_secret`], in either case and with any quotes and white space.
@@ -147,6 +164,7 @@ impl Identity {
     }
 
     /// Returns the key that signs handshakes.
+    #[doc(hidden)]
     #[must_use]
     pub fn signing_key(&self) -> &SigningKey {
         &self.signing
@@ -156,8 +174,18 @@ impl Identity {
     ///
     /// # Errors
     /// [`KeyError::NotOnCurve`] if `other` is no public key.
+    #[doc(hidden)]
     pub fn shared_key(&self, other: ClientId) -> Result<BoxKey, KeyError> {
-        crypto_box_beforenm(&other.to_x25519()?, &self.x25519_secret).map(BoxKey).map_err(|_| KeyError::NotOnCurve)
+        let known = || self.shared_keys.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(key) = known().get(&other) {
+            return Ok(key.clone());
+        }
+        let key = crypto_box_beforenm(&other.to_x25519()?, &self.x25519_secret).map_err(|_| KeyError::NotOnCurve)?;
+        let mut known = known();
+        if known.len() >= MAX_SHARED_KEYS {
+            known.clear();
+        }
+        Ok(known.entry(other).or_insert(BoxKey(key)).clone())
     }
 }
 

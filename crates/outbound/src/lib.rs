@@ -43,7 +43,7 @@ pub use names::{last_known, look_up};
 pub use proxy::Proxy;
 pub use race::{ATTEMPT_DELAY, Order, connect_any, race};
 pub use resolver::{Forbidden, Resolver, is_in_domain, is_loopback};
-pub use roots::{add_roots, public_roots, system_roots};
+pub use roots::{MAX_BUNDLE_BYTES, add_pem_roots, add_roots, public_roots, system_roots};
 use verifier::Verifier;
 use waystation_domain::causes::with_causes;
 use waystation_domain::clock::Millis;

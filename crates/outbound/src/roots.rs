@@ -15,7 +15,7 @@ use waystation_platform::{CA_BUNDLES, file};
 
 /// Limit of the size of the operator's bundle, in bytes. The public authorities take a quarter of that, so a longer
 /// file was named by mistake.
-const MAX_BUNDLE_BYTES: u64 = 1024 * 1024;
+pub const MAX_BUNDLE_BYTES: u64 = 1024 * 1024;
 
 /// Returns the authorities of Mozilla's root programme, of the system, and of `SSL_CERT_FILE` and `SSL_CERT_DIR`.
 #[must_use]
@@ -58,8 +58,15 @@ pub fn system_roots(environment: &BTreeMap<String, OsString>) -> RootCertStore {
 /// # Errors
 /// A description of why the file cannot be used.
 pub fn add_roots(roots: &mut RootCertStore, bundle: &Path) -> Result<(), String> {
-    let bundle = file::read(bundle, MAX_BUNDLE_BYTES)?;
-    for (index, certificate) in pem::certificates(&bundle)?.into_iter().enumerate() {
+    add_pem_roots(roots, &file::read(bundle, MAX_BUNDLE_BYTES)?)
+}
+
+/// Like [`add_roots`], with the contents of the file.
+///
+/// # Errors
+/// A description of why they cannot be used.
+pub fn add_pem_roots(roots: &mut RootCertStore, bundle: &[u8]) -> Result<(), String> {
+    for (index, certificate) in pem::certificates(bundle)?.into_iter().enumerate() {
         roots.add(certificate).map_err(|error| format!("certificate {} cannot be used: {error}", index + 1))?;
     }
     Ok(())

@@ -1,9 +1,8 @@
 //! Reads files named in settings, and writes private files of the relay.
 
 use std::collections::BTreeMap;
-use std::fs::{File, OpenOptions};
-use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
+use std::fs::File;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
@@ -27,16 +26,24 @@ pub fn read(path: &Path, max_bytes: u64) -> Result<Vec<u8>, String> {
 /// Whether the file is a pipe that [`read`] has not read yet. Reading it may wait for a writer forever.
 #[must_use]
 pub fn is_unread_pipe(path: &Path) -> bool {
-    path.metadata()
-        .is_ok_and(|found| found.file_type().is_fifo() && !PIPES.lock().contains_key(&(found.dev(), found.ino())))
+    pipe_at(path).is_some_and(|pipe| !PIPES.lock().contains_key(&pipe))
+}
+
+/// The device and the inode of a pipe.
+#[cfg(unix)]
+fn pipe_at(path: &Path) -> Option<(u64, u64)> {
+    use std::os::unix::fs::{FileTypeExt, MetadataExt};
+
+    path.metadata().ok().filter(|found| found.file_type().is_fifo()).map(|found| (found.dev(), found.ino()))
+}
+
+#[cfg(not(unix))]
+fn pipe_at(_: &Path) -> Option<(u64, u64)> {
+    None
 }
 
 fn read_repeatedly(path: &Path, most: u64) -> io::Result<Vec<u8>> {
-    let found = path.metadata()?;
-    if !found.file_type().is_fifo() {
-        return read_up_to(path, most);
-    }
-    let pipe = (found.dev(), found.ino());
+    let Some(pipe) = pipe_at(path) else { return read_up_to(path, most) };
     if let Some(known) = PIPES.lock().get(&pipe) {
         return Ok(known.clone());
     }
@@ -69,7 +76,11 @@ pub fn read_up_to(path: &Path, most: u64) -> io::Result<Vec<u8>> {
 ///
 /// # Errors
 /// When the file cannot be written.
+#[cfg(feature = "system")]
 pub fn write_private(folder: &Path, name: &str, temporary: &str, bytes: &[u8]) -> io::Result<()> {
+    use std::io::{ErrorKind, Write};
+    use std::os::unix::fs::OpenOptionsExt;
+
     std::fs::create_dir_all(folder)?;
     let temporary = folder.join(temporary);
     // A file left by a crash may be readable by others, and would keep its mode.
@@ -77,7 +88,7 @@ pub fn write_private(folder: &Path, name: &str, temporary: &str, bytes: &[u8]) -
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    let mut out = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
+    let mut out = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
     out.write_all(bytes)?;
     out.sync_all()?;
     std::fs::rename(&temporary, folder.join(name))?;

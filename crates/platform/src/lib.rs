@@ -9,52 +9,47 @@
 //! | [`mod@file`] | reads files as people save them, and writes private ones |
 //! | [`memory`] | the memory limit of the container or machine, which is known only on Linux |
 //! | [`usage`] | the CPU time, memory and open files of a process, which are known only on Linux |
+//! | `process` | the limit of open files, and the user of this process |
+//!
+//! Without the feature `system`, only the clocks, the backoff and the reading of files are left, which work anywhere.
 
-#[cfg(not(any(target_os = "linux", target_os = "macos")))]
+#[cfg(all(feature = "system", not(any(target_os = "linux", target_os = "macos"))))]
 compile_error!("Waystation needs Linux or macOS. Elsewhere, build and run it in a container.");
 
 pub mod backoff;
+#[cfg(feature = "system")]
 pub mod directory;
 pub mod file;
-#[cfg(target_os = "linux")]
+#[cfg(all(feature = "system", target_os = "linux"))]
 mod linux;
-#[cfg(target_os = "macos")]
+#[cfg(all(feature = "system", target_os = "macos"))]
 mod macos;
+#[cfg(feature = "system")]
 pub mod memory;
+#[cfg(feature = "system")]
+mod process;
 pub mod steady_clock;
 pub mod time;
+#[cfg(feature = "system")]
 pub mod usage;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::io;
-use std::net::SocketAddr;
 
-use rustix::process::{Resource, Rlimit, geteuid, getrlimit, setrlimit};
-
-#[cfg(target_os = "linux")]
+#[cfg(all(feature = "system", target_os = "linux"))]
 pub use self::linux::*;
-#[cfg(target_os = "macos")]
+#[cfg(all(feature = "system", target_os = "macos"))]
 pub use self::macos::*;
+#[cfg(feature = "system")]
+pub use self::process::{is_from_own_user, raise_open_files_limit};
 
-/// Raises the soft limit of open files as far as the system allows without privileges.
-///
-/// # Errors
-/// If the system refuses, in which case the limit stays as it was.
-pub fn raise_open_files_limit() -> io::Result<()> {
-    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let highest = maximum.into_iter().chain(MAX_OPEN_FILES).min();
-    if current.unwrap_or(u64::MAX) < highest.unwrap_or(u64::MAX) {
-        setrlimit(Resource::Nofile, Rlimit { current: highest, maximum })?;
-    }
-    Ok(())
-}
-
-/// Whether the TCP connection from `client` to `server` is that of root or of this process's user. It may block.
-#[must_use]
-pub fn is_from_own_user(client: SocketAddr, server: SocketAddr) -> bool {
-    tcp_client_user(client, server).is_some_and(|user| user == 0 || user == geteuid().as_raw())
-}
+/// The files in which Debian and Alpine, Red Hat, SUSE, and macOS keep the certificate authorities of the system.
+pub const CA_BUNDLES: &[&str] = &[
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+];
 
 /// The environment of this process, without variables whose names are not UTF-8: they cannot be settings.
 #[must_use]

@@ -26,10 +26,6 @@ pub const HAS_TURN_SERVER: bool = true;
 /// The signal that is sent when the power fails.
 pub const POWER_SIGNAL: Option<c_int> = Some(SIGPWR);
 
-/// The files in which Debian and Alpine, Red Hat, and SUSE keep the certificate authorities of the system.
-pub const CA_BUNDLES: &[&str] =
-    &["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/ca-bundle.pem"];
-
 /// The command that shows which program uses a port.
 pub const LIST_PORTS_COMMAND: &str = "ss -lntup";
 

@@ -18,9 +18,6 @@ pub const HAS_TURN_SERVER: bool = false;
 
 pub const POWER_SIGNAL: Option<c_int> = None;
 
-/// The files in which the system keeps its certificate authorities, for connections to PostgreSQL.
-pub const CA_BUNDLES: &[&str] = &["/etc/ssl/cert.pem"];
-
 pub const LIST_PORTS_COMMAND: &str = "lsof -nP -i";
 
 /// macOS has no files in memory, so this is a private one in the folder for temporary files.

@@ -1,8 +1,11 @@
 //! The command lines of `waystation id`, `send` and `receive`. `--help` prints the doc comments here.
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
+use std::future::ready;
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
@@ -11,16 +14,16 @@ use http::HeaderValue;
 
 use crate::Environment;
 use crate::process::Failure;
+use crate::status::Status;
 use crate::values::{MAX_INPUT_BYTES, as_pasted, at_most, path, ttl};
-use waystation_client::dialer::{Relay, TokenSource};
 use waystation_client::mailbox_url::MailboxUrl;
-use waystation_crypto::identity::{ClientId, KeyError};
+use waystation_client::{AttachmentId, ClientId, KeyError, Options};
 use waystation_domain::spelling::{seconds, unquoted};
 use waystation_domain::text::shown_url;
-use waystation_outbound::{Outbound, Proxy, add_roots, public_roots};
+use waystation_outbound::MAX_BUNDLE_BYTES;
 use waystation_platform::file;
 use waystation_platform::file::shown_path;
-use waystation_wire::attachment::{AttachmentId, MAX_NAME_BYTES, MAX_TYPE_BYTES};
+use waystation_wire::attachment::{MAX_NAME_BYTES, MAX_TYPE_BYTES};
 
 /// The variable with the token. It has no flag, because other users of a machine can read a command line.
 const TOKEN_VARIABLE: &str = "WAYSTATION_TOKEN";
@@ -163,59 +166,57 @@ pub(super) enum Refuse {
     Unreadable,
 }
 
+/// The relay that the arguments describe.
+pub(super) struct Relay {
+    pub(super) options: Options,
+    /// Its nodes, spelled in one way.
+    pub(super) urls: BTreeSet<String>,
+    pub(super) retry_for: Duration,
+    /// Hears of the progress and the warnings of a client with these options.
+    pub(super) status: Arc<Status>,
+}
+
 impl RelayArgs {
     /// Reads the files that the arguments name. A client that `follows` its mailbox keeps trying forever by default.
     pub(super) fn relay(self, environment: &Environment, follows: bool) -> Result<Relay, Failure> {
-        let given = self.urls.iter().flat_map(|list| unquoted(list).split([',', ' ', '\n']));
-        let mut urls = given.map(unquoted).filter(|text| !text.is_empty()).map(url).collect::<Result<Vec<_>, _>>()?;
-        if urls.is_empty() {
+        let lists = self.urls.iter().flat_map(|list| unquoted(list).split([',', ' ', '\n']));
+        let mut given = Vec::from_iter(lists.map(unquoted).filter(|text| !text.is_empty()).map(str::to_owned));
+        if given.is_empty() {
             let address = (environment.local_node)(&environment.variables).map_err(Failure::Usage)?;
-            urls.push(url(&format!("ws://{address}"))?);
+            given.push(format!("ws://{address}"));
         }
-        let needs_other_proxy = |url: &MailboxUrl| {
-            let uri = format!("https://{}", url.relay.authority()).parse();
-            url.relay.is_tls() && uri.is_ok_and(|uri| Proxy::is_unusable_for(&environment.variables, &uri))
-        };
-        if urls.iter().any(needs_other_proxy) {
-            return Err(Failure::Usage(anyhow!(
-                "HTTPS_PROXY is no http:// or https:// URL; to connect directly, unset it or list the relay in NO_PROXY"
-            )));
-        }
-        let mut roots = public_roots(&environment.variables);
+        let urls = given.iter().map(|text| url(text).map(|url| url.relay.mailbox())).collect::<Result<_, _>>()?;
+        let mut options = Options::new(given).map_err(Failure::usage)?;
         if let Some(ca) = self.ca.filter(|path| !path.as_os_str().is_empty()) {
-            add_roots(&mut roots, &ca).map_err(|reason| {
+            let trusting =
+                file::read(&ca, MAX_BUNDLE_BYTES).and_then(|pem| options.trust(&pem).map_err(|it| it.to_string()));
+            options = trusting.map_err(|reason| {
                 anyhow!("cannot use {} as certificate authorities: {reason}", shown_path(&ca).display())
             })?;
         }
-        let outbound = Outbound::new(roots.into(), &environment.variables);
-        let variable = environment.variables.get(TOKEN_VARIABLE).map(|token| token.as_encoded_bytes().to_vec());
-        let token_file = self.token_file.filter(|path| !path.as_os_str().is_empty());
-        let (is_token_renewed, token) = (token_file.is_some(), token_source(token_file, variable));
-        // A wrong file is reported once here, instead of once for each node.
-        token().map_err(anyhow::Error::msg)?;
+        let variable = environment.variables.get(TOKEN_VARIABLE).map(|it| as_pasted(it.as_encoded_bytes().to_vec()));
+        if let Some(path) = self.token_file.filter(|path| !path.as_os_str().is_empty()) {
+            // A wrong file is reported once here, instead of once for each node.
+            token_in(&path).map_err(anyhow::Error::msg)?;
+            options = options.token_source(move || ready(token_in(&path)));
+        } else if let Some(token) = variable.filter(|token| !token.is_empty()) {
+            options = options.token(checked(token).with_context(|| format!("{TOKEN_VARIABLE} holds no token"))?);
+        }
         let retry_for = self.retry_for.unwrap_or(if follows { Duration::MAX } else { DEFAULT_RETRY_FOR });
-        let retries_at_start = follows || self.retry_for.is_some();
-        Ok(Relay { urls, outbound, token, is_token_renewed, retry_for, retries_at_start })
+        let (options, status) = (options.retry_for(retry_for), Arc::new(Status::default()));
+        let options = options.retry_at_start(follows || self.retry_for.is_some()).observer(status.clone());
+        Ok(Relay { options, urls, retry_for, status })
     }
 }
 
-/// Takes the token from the file if there is one, and otherwise from the variable, which may be empty.
-fn token_source(path: Option<PathBuf>, variable: Option<Vec<u8>>) -> TokenSource {
-    let header = |token: String| {
-        let mut header = HeaderValue::try_from(format!("Bearer {token}")).ok().filter(|_| !token.is_empty())?;
-        header.set_sensitive(true);
-        Some(header)
-    };
-    Box::new(move || match &path {
-        Some(path) => file::read(path, MAX_INPUT_BYTES)
-            .and_then(|bytes| header(as_pasted(bytes)).ok_or_else(|| "the file holds no token".to_owned()))
-            .map(Some)
-            .map_err(|reason| format!("cannot read the token from {}: {reason}", shown_path(path).display())),
-        None => match variable.clone().map(as_pasted).filter(|token| !token.is_empty()) {
-            Some(token) => header(token).map(Some).ok_or_else(|| format!("{TOKEN_VARIABLE} holds no token")),
-            None => Ok(None),
-        },
-    })
+fn token_in(path: &Path) -> Result<String, String> {
+    file::read(path, MAX_INPUT_BYTES)
+        .and_then(|bytes| checked(as_pasted(bytes)).ok_or_else(|| "the file holds no token".to_owned()))
+        .map_err(|reason| format!("cannot read the token from {}: {reason}", shown_path(path).display()))
+}
+
+fn checked(token: String) -> Option<String> {
+    (!token.is_empty() && HeaderValue::from_str(&token).is_ok()).then_some(token)
 }
 
 /// Parses a URL here instead of in clap, whose message would show a token in the URL.

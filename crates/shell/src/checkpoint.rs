@@ -13,10 +13,10 @@ use bytes::Buf;
 
 use super::partial::{is_older, lock, remove};
 use crate::Environment;
-use waystation_domain::clock::Millis;
+use waystation_client::AttachmentId;
+use waystation_client::advanced::{Millis, Progress};
 use waystation_domain::digest;
-use waystation_platform::{file, time};
-use waystation_wire::attachment::AttachmentId;
+use waystation_platform::file;
 
 /// The relay finishes no upload that began longer ago.
 pub(super) const MAX_AGE: Duration = Duration::from_secs(20 * 3600);
@@ -26,32 +26,6 @@ pub(super) const ANNOUNCED: u32 = u32::MAX;
 
 /// More than a checkpoint has.
 const MAX_BYTES: u64 = 1024;
-
-/// The state of one upload.
-#[derive(Clone, Copy)]
-pub(super) struct Progress {
-    pub(super) salt: [u8; 32],
-    /// A hash that changes with the file.
-    pub(super) version: [u8; 32],
-    pub(super) began: Millis,
-    pub(super) chunk_bytes: u32,
-    /// The number of chunks that the relay has stored without a gap.
-    pub(super) stored: u32,
-    /// The time at which its pointers were first tried. From then on, recipients may know of it.
-    pub(super) finished: Option<Millis>,
-}
-
-impl Progress {
-    pub(super) fn new(file: Option<&Metadata>) -> Self {
-        let facts = file.map(|file| (file.ino(), file.len(), file.modified().ok(), file.ctime(), file.ctime_nsec()));
-        let version = digest(&[format!("{facts:?}").as_bytes()]);
-        Self { salt: rand::random(), version, began: time::now(), chunk_bytes: 0, stored: 0, finished: None }
-    }
-
-    pub(super) fn age(&self) -> Duration {
-        Duration::from_millis(time::now().0.saturating_sub(self.began.0))
-    }
-}
 
 /// Returns the folders that may hold checkpoints, best first. A service without a home has them beside its key.
 pub(super) fn folders(environment: &Environment, key: &Path) -> Vec<PathBuf> {
@@ -70,22 +44,27 @@ pub(super) fn forget(folders: &[PathBuf], id: AttachmentId) -> io::Result<()> {
 /// The locked file with the progress of one upload.
 pub(super) struct Checkpoint {
     file: File,
+    /// A hash that changes with the uploaded file.
+    version: [u8; 32],
     pub(super) path: PathBuf,
 }
 
 impl Checkpoint {
     /// Opens or creates a checkpoint, and deletes those that are too old. Returns `None` if another command has it.
-    pub(super) fn open(folder: &Path, name: [u8; 32]) -> io::Result<Option<Self>> {
+    pub(super) fn open(folder: &Path, name: [u8; 32], of: &Metadata) -> io::Result<Option<Self>> {
         DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
         for old in fs::read_dir(folder)?.flatten().map(|entry| entry.path()).filter(|path| is_older(path, MAX_AGE)) {
             // Another command may have been faster.
             drop(fs::remove_file(old));
         }
         let path = folder.join(hex::encode(name));
-        Ok(lock(&path, false)?.map(|file| Self { file, path }))
+        let facts = Some((of.ino(), of.len(), of.modified().ok(), of.ctime(), of.ctime_nsec()));
+        let version = digest(&[format!("{facts:?}").as_bytes()]);
+        Ok(lock(&path, false)?.map(|file| Self { file, version, path }))
     }
 
-    pub(super) fn read(&self) -> Option<Progress> {
+    /// Returns the saved progress, and whether the uploaded file is still the same.
+    pub(super) fn read(&self) -> Option<(Progress, bool)> {
         let mut bytes = Vec::new();
         (&self.file).take(MAX_BYTES).read_to_end(&mut bytes).ok()?;
         let (_, fields) = bytes.split_first_chunk().filter(|(checksum, fields)| **checksum == digest(&[fields]))?;
@@ -94,11 +73,11 @@ impl Checkpoint {
         let (began, finished) = (Millis(numbers.try_get_u64().ok()?), Millis(numbers.try_get_u64().ok()?));
         let (chunk_bytes, stored) = (numbers.try_get_u32().ok()?, numbers.try_get_u32().ok()?);
         let finished = (finished.0 > 0).then_some(finished);
-        Some(Progress { salt: *salt, version: *version, began, chunk_bytes, stored, finished })
+        Some((Progress { salt: *salt, began, chunk_bytes, stored, finished }, *version == self.version))
     }
 
     pub(super) fn write(&self, id: AttachmentId, progress: Progress) {
-        let Progress { salt, version, began, chunk_bytes, stored, finished } = progress;
+        let (Progress { salt, began, chunk_bytes, stored, finished }, version) = (progress, self.version);
         let times = [began.0, finished.map_or(0, |time| time.0)].map(u64::to_be_bytes).concat();
         let fields = [&salt[..], &version, &times, &chunk_bytes.to_be_bytes(), &stored.to_be_bytes(), &id.0].concat();
         // A full disk must not stop the upload, which only could not be continued.

@@ -17,11 +17,8 @@ use tokio_util::task::AbortOnDropHandle;
 use super::folder::Folder;
 use super::output::describe;
 use super::partial::Partial;
-use waystation_client::assembly::Message;
-use waystation_client::dialer::Dialer;
-use waystation_client::error::TransferError;
-use waystation_client::transfers::{Transfers, Turn};
-use waystation_crypto::identity::ClientId;
+use waystation_client::advanced::Turn;
+use waystation_client::{Client, ClientId, Error, Message};
 use waystation_platform::backoff::Backoff;
 
 /// The most attachments in memory. Further ones stay at the relay until there is room.
@@ -44,9 +41,6 @@ const LONGEST_BACKOFF: Duration = Duration::from_secs(15);
 /// The time for one attempt at a release, and the time for which failed attempts keep the command from exiting.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
 const RELEASE_PATIENCE: Duration = Duration::from_secs(5);
-
-/// The connection is closed after this long without work.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The next thing to do with an attachment.
 #[derive(Clone)]
@@ -90,27 +84,22 @@ enum Ended {
 }
 
 pub(super) struct Downloads {
-    transfers: Transfers,
+    client: Client,
     retry_for: Duration,
     jobs: VecDeque<Job>,
     /// Whether a job waits for the end of another's turn.
     is_crowded: Arc<AtomicBool>,
-    close_at: Option<Instant>,
     pub(super) has_overflowed: bool,
 }
 
 impl Downloads {
-    pub(super) fn new(dialer: &Dialer) -> Self {
-        let (transfers, retry_for, is_crowded) = (Transfers::new(dialer), dialer.retry_for(), Arc::default());
-        Self { transfers, retry_for, jobs: VecDeque::new(), is_crowded, close_at: None, has_overflowed: false }
+    pub(super) fn new(client: Client, retry_for: Duration) -> Self {
+        Self { client, retry_for, jobs: VecDeque::new(), is_crowded: Arc::default(), has_overflowed: false }
     }
 
     /// Whether a pointer is new and there is room for it. A duplicate is acknowledged together with its original.
     pub(super) fn admits(&mut self, message: &Message) -> bool {
-        if let Some(job) =
-            self.jobs.iter_mut().find(|it| (it.message.from, it.message.id) == (message.from, message.id))
-        {
-            job.message.blobs.extend(&message.blobs);
+        if self.jobs.iter_mut().any(|job| job.message.absorb(message)) {
             return false;
         }
         self.has_overflowed |= self.jobs.len() >= MAX_JOBS;
@@ -148,11 +137,8 @@ impl Downloads {
     }
 
     /// Ends all work, and returns the attachments that are handled but not released.
-    pub(super) async fn close(&mut self) -> Vec<Message> {
-        let handled = self.jobs.drain(..).filter(|job| matches!(job.stage, Stage::Release));
-        let handled = handled.map(|job| job.message).collect();
-        self.transfers.close().await;
-        handled
+    pub(super) fn close(&mut self) -> Vec<Message> {
+        self.jobs.drain(..).filter(|job| matches!(job.stage, Stage::Release)).map(|job| job.message).collect()
     }
 
     /// Waits for the end of the oldest turn, and fetches no more than `wanted` files at once. Cancel-safe: the turns go
@@ -164,7 +150,7 @@ impl Downloads {
             }
         };
         let mut job = self.jobs.remove(index)?;
-        (job.running, self.close_at) = (None, Some(Instant::now() + IDLE_TIMEOUT));
+        job.running = None;
         match (result, &job.stage) {
             (Ok(Ended::Progressed), _) => {
                 self.add(job.message, job.stage);
@@ -193,13 +179,10 @@ impl Downloads {
         let next = waiting.map(|(at, job)| (job.due.max(now), job.is_fetch(), at)).min();
         let due = next.filter(|(due, ..)| *due == now);
         self.is_crowded.store(due.is_some() || count > 1, Ordering::Relaxed);
-        if count == 0 && due.is_none() && self.close_at.take_if(|at| *at <= now).is_some() {
-            self.transfers = Transfers::new(&self.transfers.dialer());
-        }
-        let wake_at = next.map(|(due, ..)| due).into_iter().chain(self.close_at).filter(|at| *at > now).min();
+        let wake_at = next.map(|(due, ..)| due).filter(|at| *at > now);
         let begin = async {
             match due.filter(|(_, is_fetch, _)| count < MAX_RUNNING && !(*is_fetch && fetching as u64 >= wanted)) {
-                Some((_, true, index)) => (index, Some(self.transfers.turn().await)),
+                Some((_, true, index)) => (index, Some(self.client.transfers().turn().await)),
                 Some((_, false, index)) => (index, None),
                 None => pending().await,
             }
@@ -216,8 +199,8 @@ impl Downloads {
             ended = end => return Some(ended),
             () = sleep_until(wake_at.unwrap_or(now)), if wake_at.is_some() => return None,
         };
-        let (job, transfers, is_crowded) = (&mut self.jobs[index], self.transfers.clone(), self.is_crowded.clone());
-        let task = tokio::spawn(take_turn(transfers, turn, job.message.clone(), job.stage.clone(), is_crowded));
+        let (job, client, is_crowded) = (&mut self.jobs[index], self.client.clone(), self.is_crowded.clone());
+        let task = tokio::spawn(take_turn(client, turn, job.message.clone(), job.stage.clone(), is_crowded));
         (job.due, job.running) = (Instant::now(), Some(AbortOnDropHandle::new(task)));
         None
     }
@@ -235,9 +218,9 @@ impl Job {
         self.due = Instant::now() + self.backoff.next(1.0);
         // Only a command without a limit waits for room on the disk, or goes on after the dialer has given up.
         let is_worth_waiting = match error.downcast_ref() {
-            Some(TransferError::Refused { may_pass, .. }) => *may_pass,
-            Some(TransferError::Altered) => false,
-            Some(TransferError::Broken(_)) => true,
+            Some(Error::Refused(refusal)) => refusal.may_pass,
+            Some(Error::Altered) => false,
+            Some(Error::Broken(_)) => true,
             _ if error.downcast_ref::<io::Error>().is_some_and(|it| it.kind() == ErrorKind::ResourceBusy) => true,
             _ => retry_for == Duration::MAX,
         };
@@ -255,20 +238,21 @@ impl Job {
 
 /// Whether an error says that the attachment will never come.
 pub(super) fn is_gone(error: &anyhow::Error) -> bool {
-    error.downcast_ref().is_some_and(TransferError::is_gone)
+    error.downcast_ref().is_some_and(Error::is_gone)
 }
 
 async fn take_turn(
-    transfers: Transfers,
+    client: Client,
     turn: Option<Turn>,
     message: Message,
     stage: Stage,
     is_crowded: Arc<AtomicBool>,
 ) -> anyhow::Result<Ended> {
-    let (folder, pointer) = match (stage, &message.pointer) {
+    let (folder, pointer) = match (stage, &message.attachment) {
         (Stage::Fetch(folder), Some(pointer)) => (folder, pointer),
         (Stage::Release, Some(pointer)) => {
-            let released = timeout(RELEASE_TIMEOUT, transfers.release(message.from, pointer.id)).await;
+            let released =
+                timeout(RELEASE_TIMEOUT, client.transfers().release(message.from, pointer.id, Duration::ZERO)).await;
             return Ok(released.context("it does not answer")?.map(|()| Ended::Done(None))?);
         }
         _ => return Ok(Ended::Done(None)),
@@ -280,8 +264,8 @@ async fn take_turn(
         whole => return Ok(Ended::Done(whole)),
     };
     let (first, began) = ((partial.received() / u64::from(pointer.chunk_bytes)) as u32, Instant::now());
-    let mut download = transfers.download(message.from, pointer, first..pointer.chunks(), [Duration::ZERO; 2]);
-    download.turn = turn;
+    let (download, turn) = client.download(&message).zip(turn).context("the download has no turn")?;
+    let mut download = download.chunks(first..pointer.chunks()).patience(Duration::ZERO, Duration::ZERO).in_turn(turn);
     let (mut end, mut synced_at) = (pointer.offset(first), began);
     let commit = |mut partial: Partial, end| spawn_blocking(move || partial.commit(0..end).map(|()| partial));
     loop {
@@ -313,7 +297,7 @@ mod tests {
 
     #[tokio::test]
     async fn pointers_beyond_the_limit_are_fetched_again_once_there_is_room() {
-        let mut downloads = Downloads::new(&crate::refusing::tests::idle_dialer());
+        let mut downloads = Downloads::new(crate::refusing::tests::idle_client(), Duration::ZERO);
         let numbered = |number: usize| message(1, number as u64, &Default::default());
         (1..MAX_JOBS).for_each(|number| downloads.add(numbered(number), Stage::Left));
         assert!(downloads.admits(&numbered(0)) && !downloads.admits(&numbered(1)));

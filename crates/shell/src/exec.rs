@@ -10,7 +10,7 @@ use std::pin::Pin;
 use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -18,23 +18,23 @@ use tokio::net::unix::pipe;
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep_until};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::names::safe_name;
 use super::output::{as_text, rfc3339};
 use super::queue::{Job, Queue};
-use waystation_client::assembly::Message;
-use waystation_client::dialer::Dialer;
-use waystation_client::error::TransferError;
-use waystation_client::requests::Request;
-use waystation_client::transfers::{Download, Transfers};
+use waystation_client::advanced::MAX_MESSAGE_BYTES;
+use waystation_client::{Client, Download, Error, Message, Outgoing};
 use waystation_platform::unnamed_file;
-use waystation_wire::blob::MAX_MESSAGE_BYTES;
 
 /// The longest wait for a node that goes down in the middle of a streamed attachment, while all other messages wait.
 pub(super) const STREAM_PATIENCE: Duration = Duration::from_secs(60);
 
 /// The wait for an attachment's first chunk, so that a brief fault does not change the order of the messages.
 const START_PATIENCE: Duration = Duration::from_secs(5);
+
+/// The attachments of so many waiting messages are fetched ahead if they have one chunk, to share a round trip.
+const MAX_AHEAD: usize = 8;
 
 /// A script that holds the command's input open, and kills the command's process group unless it is told that the
 /// attachment is whole. The command thus never sees the end of a truncated stream, even if this process is killed.
@@ -46,8 +46,6 @@ pub(super) enum Step {
     Handled(Message),
     /// The message points to an attachment that cannot be fetched. It has left the queue, and holds back nothing.
     Unfetched(Message, anyhow::Error),
-    /// The caller must make this request, and pass its result to [`Exec::replied`].
-    Reply(Request),
     /// The sender's messages are held back, for this reason.
     Failed(String),
 }
@@ -57,20 +55,20 @@ type Run = Pin<Box<dyn Future<Output = anyhow::Result<Bytes>>>>;
 /// The command, and the messages that wait for it.
 pub(super) struct Exec {
     command: OsString,
-    dialer: Dialer,
+    client: Client,
     replies: bool,
     /// Whether a failed message is tried again, or left to the next `receive`.
     retries: bool,
     /// The wait for the next attachment's first chunk. There is none while downloads fail, or each would add its own.
     patience: Duration,
     pub(super) queue: Queue,
-    /// The job that has its turn, with the run of the command until that has ended.
-    current: Option<(Job, Option<Run>)>,
+    /// The job that has its turn, with the run of the command, and then with the sending of its reply.
+    current: Option<(Job, Run)>,
 }
 
 impl Exec {
-    pub(super) fn new(command: OsString, dialer: Dialer, replies: bool, retries: bool) -> Self {
-        Self { command, dialer, replies, retries, patience: START_PATIENCE, queue: Queue::default(), current: None }
+    pub(super) fn new(command: OsString, client: Client, replies: bool, retries: bool) -> Self {
+        Self { command, client, replies, retries, patience: START_PATIENCE, queue: Queue::default(), current: None }
     }
 
     /// Whether a message is in the command's hands, or its reply is on its way.
@@ -81,33 +79,30 @@ impl Exec {
     /// Runs the command for the next message, as soon as there is one. Cancel-safe: the next call awaits the same run.
     pub(super) async fn next(&mut self) -> Option<Step> {
         if self.current.is_none() {
-            let job = self.next_job().await;
-            let run: Run = match job.reply.clone() {
-                Some(reply) => Box::pin(async { Ok(reply) }),
-                None => Box::pin(run(
-                    self.command.clone(),
-                    job.message.clone(),
-                    self.dialer.clone(),
-                    self.replies,
-                    self.patience,
-                )),
+            let mut job = self.next_job().await;
+            let run = match job.reply.clone() {
+                Some(data) => reply(&self.client, &job.message, data),
+                None => {
+                    let download =
+                        self.client.download(&job.message).map(|it| it.patience(self.patience, STREAM_PATIENCE));
+                    Box::pin(run(self.command.clone(), job.message.clone(), download, job.ahead.take(), self.replies))
+                }
             };
-            self.current = Some((job, Some(run)));
+            self.current = Some((job, run));
         }
-        let Some((job, running)) = &mut self.current else { return None };
-        // While a reply is on its way, the next step comes from the relay.
-        let Some(run) = running else { return pending().await };
-        let output = run.await;
-        *running = None;
-        if job.message.pointer.is_some() && output.is_ok() {
+        self.fetch_ahead();
+        let (job, run) = self.current.as_mut()?;
+        let output = run.as_mut().await;
+        if job.message.attachment.is_some() && output.is_ok() {
             self.patience = START_PATIENCE;
         }
         match output {
             Ok(output) if !output.is_empty() => {
                 job.reply = Some(output.clone());
-                Some(Step::Reply(Request::reply(&job.message, output)))
+                *run = reply(&self.client, &job.message, output);
+                None
             }
-            Err(error) if error.is::<TransferError>() => {
+            Err(error) if error.is::<Error>() => {
                 self.patience = Duration::ZERO;
                 self.current.take().map(|(job, _)| Step::Unfetched(self.queue.finish(job), error))
             }
@@ -129,9 +124,12 @@ impl Exec {
         }
     }
 
-    /// Ends the turn of the message whose reply the relay has stored or refused.
-    pub(super) fn replied(&mut self, result: Result<(), String>) -> Option<Step> {
-        self.end(result.map_err(|cause| format!("the reply cannot be sent: {cause}")))
+    fn fetch_ahead(&mut self) {
+        let is_small = |job: &Job| job.message.attachment.as_ref().is_some_and(|file| file.chunks() == 1);
+        for job in self.queue.upcoming().take(MAX_AHEAD).filter(|job| job.ahead.is_none() && is_small(job)) {
+            let download = self.client.download(&job.message).map(|it| it.patience(Duration::ZERO, Duration::ZERO));
+            job.ahead = Some(AbortOnDropHandle::new(tokio::spawn(async { download?.bytes().await.ok() })));
+        }
     }
 
     fn end(&mut self, result: Result<(), String>) -> Option<Step> {
@@ -143,13 +141,19 @@ impl Exec {
     }
 }
 
+/// Sends a reply, and has no output of its own.
+fn reply(client: &Client, message: &Message, data: Bytes) -> Run {
+    let sent = client.send(message.from, Outgoing::reply(message, data));
+    Box::pin(async { sent.await.map(|_| Bytes::new()).map_err(|error| anyhow!("the reply cannot be sent: {error}")) })
+}
+
 /// Runs the command for one message, and returns its output if it `replies`. Dropping the future kills the command.
 async fn run(
     line: OsString,
     message: Message,
-    dialer: Dialer,
+    download: Option<Download>,
+    ahead: Option<AbortOnDropHandle<Option<Vec<u8>>>>,
     replies: bool,
-    patience: Duration,
 ) -> anyhow::Result<Bytes> {
     let mut command = Command::new("/bin/sh");
     command
@@ -159,7 +163,7 @@ async fn run(
         .env("WAYSTATION_TIME", rfc3339(message.stored_at()))
         .stdout(if replies { Stdio::piped() } else { Stdio::inherit() })
         .kill_on_drop(true);
-    let Some(pointer) = &message.pointer else {
+    let Some((pointer, mut download)) = message.attachment.as_ref().zip(download) else {
         // Unlike a pipe, a file has the whole message even if this process is killed.
         let input = unnamed_file().and_then(|mut file| file.write_all(&message.data).and(file.rewind()).map(|()| file));
         return outcome(start(command, input.context("the command's input cannot be prepared")?)?).await;
@@ -169,16 +173,17 @@ async fn run(
         .env("WAYSTATION_TYPE", pointer.media_type.replace(|c: char| c != ' ' && !c.is_ascii_graphic(), "_"))
         .env("WAYSTATION_SIZE", pointer.size.to_string())
         .env("WAYSTATION_CAPTION", as_text(&pointer.caption).unwrap_or_default());
-    let transfers = Transfers::new(&dialer);
-    let download = transfers.download(message.from, pointer, 0..pointer.chunks(), [patience, STREAM_PATIENCE]);
-    let output = stream(command, download).await;
-    transfers.close().await;
-    output
+    if let Some(ahead) = ahead
+        && let Ok(Some(whole)) = ahead.await
+    {
+        return stream(command, Some(whole), download.chunks(0..0)).await;
+    }
+    // The command is not started unless the first chunk can be fetched.
+    stream(command, download.next().await?, download).await
 }
 
-/// Runs the command while an attachment arrives. It is not started unless the first chunk can be fetched.
-async fn stream(mut command: Command, mut download: Download<'_>) -> anyhow::Result<Bytes> {
-    let mut next = download.next().await?;
+/// Runs the command while the rest of an attachment arrives.
+async fn stream(mut command: Command, mut next: Option<Vec<u8>>, mut download: Download) -> anyhow::Result<Bytes> {
     let (reader, writer) = io::pipe()?;
     let mut guard = Command::new("/bin/sh");
     guard.args(["-c", GUARD]).stdout(writer.try_clone()?).process_group(0);

@@ -8,22 +8,21 @@
 //! | `download` | the fetched chunks of an attachment |
 //! | `saved` | the name that an attachment has got, which keeps it from being saved again while its pointer waits |
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
-use std::os::unix::fs::MetadataExt;
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use rustix::fs::{CWD, RenameFlags, renameat_with, statvfs};
 use rustix::io::Errno;
 
 use super::names::safe_name;
 use super::partial::{Partial, is_older, lock, remove};
-use waystation_client::assembly::{Incomplete, Message};
-use waystation_crypto::identity::ClientId;
+use waystation_client::advanced::{Chunk, Incomplete};
+use waystation_client::{ClientId, Message, MessageId};
 use waystation_domain::digest;
-use waystation_platform::file;
-use waystation_wire::blob::{Chunk, MessageId};
 
 /// The most incomplete messages on disk, and the most of one sender. The chunks of further ones stay at the relay.
 const MAX_PARTS: usize = 1024;
@@ -58,16 +57,27 @@ impl Folder {
         Ok(Self { directory: directory.to_owned(), prefix: format!(".waystation-{}-", hex::encode(&recipient.0[..8])) })
     }
 
-    /// Saves a message as `SENDER/SEQUENCE-STREAM`, and returns the path. A sender's messages thus sort by time, and
-    /// one that comes twice makes one file.
-    pub(super) fn save(&self, from: ClientId, id: MessageId, data: &[u8]) -> io::Result<PathBuf> {
-        let (folder, name) = (self.of_sender(from), message_name(id));
-        let temporary = format!(".{name}.{}.tmp", std::process::id());
-        if let Err(error) = file::write_private(&folder, &name, &temporary, data).and_then(|()| sync(&self.directory)) {
+    /// Saves the data of each message as `SENDER/SEQUENCE-STREAM`, and returns the paths. A sender's messages thus sort
+    /// by time, and one that comes twice makes one file.
+    pub(super) fn save(&self, messages: &[Message]) -> io::Result<Vec<PathBuf>> {
+        let path = |message: &Message| self.of_sender(message.from).join(message_name(message.id));
+        let temporary = |message: &Message| {
+            path(message).with_file_name(format!(".{}.{}.tmp", message_name(message.id), std::process::id()))
+        };
+        let folders = BTreeSet::from_iter(messages.iter().map(|message| self.of_sender(message.from)));
+        // Each step is taken for all messages before the next, so that they share their waits for the disk.
+        let save = || {
+            folders.iter().try_for_each(fs::create_dir_all)?;
+            let files = messages.iter().map(|message| create_private(&temporary(message), &message.data));
+            files.collect::<io::Result<Vec<_>>>()?.iter().try_for_each(File::sync_all)?;
+            messages.iter().try_for_each(|message| fs::rename(temporary(message), path(message)))?;
+            folders.iter().chain([&self.directory]).try_for_each(|folder| sync(folder))
+        };
+        if let Err(error) = save() {
             // The disk is probably full.
-            return remove(&folder.join(temporary)).and(Err(error));
+            return messages.iter().try_for_each(|message| remove(&temporary(message))).and(Err(error));
         }
-        remove(&self.part(from, id, data.len())).map(|()| folder.join(name))
+        messages.iter().map(|it| remove(&self.part(it.from, it.id, it.data.len())).map(|()| path(it))).collect()
     }
 
     /// Writes one of a message's chunks, or deletes them all if it is a withdrawal.
@@ -136,9 +146,8 @@ impl Folder {
         let folder = self.of_sender(message.from);
         let [download, marker] = ["download", "saved"].map(|extension| self.of_attachment(message, extension));
         fs::create_dir_all(&folder)?;
-        let time = UNIX_EPOCH + Duration::from_millis(message.stored_at().0);
         // The download may have been moved already, and a file system that keeps no times can still keep the file.
-        drop(File::options().write(true).open(&download).and_then(|file| file.set_modified(time)));
+        drop(File::options().write(true).open(&download).and_then(|file| file.set_modified(message.stored_at())));
         let numbers = (1..=MAX_NUMBER).chain(rand::random::<[u32; 4]>());
         let mut free = numbers.map(|it| safe_name(name, it)).filter(|it| folder.join(it).symlink_metadata().is_err());
         loop {
@@ -207,8 +216,9 @@ impl Folder {
         self.directory.join(format!("{}{from}-{id}-{size}.part", self.prefix))
     }
 
-    fn of_attachment(&self, Message { from, id, data, .. }: &Message, extension: &str) -> PathBuf {
-        let hash = hex::encode(&digest(&[id.to_string().as_bytes(), data])[..16]);
+    fn of_attachment(&self, Message { from, id, attachment, .. }: &Message, extension: &str) -> PathBuf {
+        let pointer = attachment.as_ref().map(|pointer| pointer.encode()).unwrap_or_default();
+        let hash = hex::encode(&digest(&[id.to_string().as_bytes(), &pointer])[..16]);
         self.directory.join(format!("{}{from}-{hash}.{extension}", self.prefix))
     }
 }
@@ -223,6 +233,13 @@ fn link_or_rename(from: &Path, to: &Path) -> io::Result<()> {
     })
 }
 
+fn create_private(path: &Path, data: &[u8]) -> io::Result<File> {
+    // A file that a crash has left would keep its mode.
+    remove(path)?;
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
+    file.write_all(data).map(|()| file)
+}
+
 fn message_name(id: MessageId) -> String {
     format!("{}-{}", id.sequence, hex::encode(id.stream))
 }
@@ -234,7 +251,7 @@ fn sync(path: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use waystation_wire::blob::Kind;
+    use waystation_client::advanced::Kind;
 
     #[test]
     fn what_cannot_be_linked_is_renamed_but_replaces_nothing() {

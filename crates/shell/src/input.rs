@@ -12,8 +12,8 @@ use rustix::io::ioctl_fionread;
 
 use super::regular::Regular;
 use super::status::note;
+use waystation_client::advanced::MAX_MESSAGE_BYTES;
 use waystation_platform::unnamed_file;
-use waystation_wire::blob::MAX_MESSAGE_BYTES;
 
 /// A file up to this size is read to its end like a stream, because those in `/proc` and `/sys` report a wrong size.
 const SMALL_FILE_BYTES: u64 = 64 * 1024;
@@ -38,19 +38,8 @@ pub(super) enum Opened {
 pub(super) enum Attached {
     File(Arc<Regular>),
     /// A file that is too small for its upload to be worth continuing.
-    Small(Cursor<Vec<u8>>),
+    Small(Vec<u8>),
     Stream(Box<dyn Read + Send>),
-}
-
-impl Attached {
-    /// Returns a copy for another upload, unless the contents can be read only once.
-    pub(super) fn try_clone(&self) -> Option<Self> {
-        match self {
-            Self::File(file) => Some(Self::File(file.clone())),
-            Self::Small(bytes) => Some(Self::Small(bytes.clone())),
-            Self::Stream(_) => None,
-        }
-    }
 }
 
 impl Input {
@@ -109,7 +98,7 @@ fn prepare(mut file: File, is_attachment: bool) -> io::Result<Opened> {
         let mut start = Vec::new();
         if metadata.is_file() && (&file).take(SMALL_FILE_BYTES + 1).read_to_end(&mut start)? as u64 <= SMALL_FILE_BYTES
         {
-            return Ok(Opened::Attachment(Attached::Small(Cursor::new(start))));
+            return Ok(Opened::Attachment(Attached::Small(start)));
         }
         return Ok(Opened::Attachment(Attached::Stream(Box::new(Cursor::new(start).chain(file)))));
     }

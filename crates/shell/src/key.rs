@@ -32,7 +32,7 @@ pub(super) fn read(path: &Path) -> anyhow::Result<Identity> {
 /// replaced.
 pub(super) fn read_or_create(path: &Path, tell: fn(&str)) -> anyhow::Result<Identity> {
     if !exists(path)? {
-        let secret = Identity::from_seed(rand::random())?.export_secret() + "\n";
+        let secret = Identity::generate()?.export_secret() + "\n";
         match create(path, secret.as_bytes()) {
             Ok(()) => tell(&format!(
                 "Created the key {}. Keep it secret: whoever has it reads your messages.",

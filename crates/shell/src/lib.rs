@@ -7,6 +7,7 @@
 //! | `args` | the arguments, and the relay that they describe |
 //! | `key` | the key file |
 //! | `send`, `receive` | the two commands |
+//! | `outcomes` | what becomes of each input for each recipient |
 //! | `input`, `regular` | the files and streams that are sent; reads one version of a file that may change |
 //! | `attach`, `checkpoint` | uploads an attachment; lets a later run continue that |
 //! | `downloads` | fetches and releases attachments in the background |
@@ -15,10 +16,11 @@
 //! | `refusing` | refuses senders at the relay |
 //! | `output` | the forms in which a received message is written |
 //! | `stdout` | writes to standard output, and returns only when the bytes cannot be lost any more |
-//! | `status` | progress and warnings on standard error |
+//! | `status`, `advice` | progress and warnings on standard error; the options that they mention |
 //! | [`small_client`] | the command line of a binary that has only these commands |
 //! | [`process`], [`values`] | exit codes, signals and parsers, which the relay's other commands use too |
 
+mod advice;
 mod args;
 mod attach;
 mod checkpoint;
@@ -28,6 +30,7 @@ mod folder;
 mod input;
 mod key;
 mod names;
+mod outcomes;
 mod output;
 mod partial;
 pub mod process;
@@ -84,14 +87,18 @@ impl Command {
     /// # Errors
     /// The message for the user, and its exit code.
     pub fn run(self, environment: &Environment) -> Result<(), Failure> {
-        match self {
+        let ended = match self {
             Self::Id(arguments) => {
-                print_line(format_args!("{}", key::read_or_create(&arguments.key, status::note)?.id()))
+                print_line(format_args!("{}", key::read_or_create(&arguments.key, status::note)?.id()));
+                Ok(())
             }
-            Self::Send(arguments) => send::send(arguments, environment)?,
-            Self::Receive(arguments) => receive::receive(arguments, environment)?,
-        }
-        Ok(())
+            Self::Send(arguments) => send::send(arguments, environment),
+            Self::Receive(arguments) => receive::receive(arguments, environment),
+        };
+        ended.map_err(|failure| match failure {
+            Failure::Run(_) => Failure::Run(anyhow::Error::msg(advice::advised(&failure.to_string()))),
+            other => other,
+        })
     }
 }
 

@@ -5,7 +5,9 @@
 
 use std::io::{IsTerminal, stdout};
 use std::path::{Path, PathBuf};
+use std::slice;
 use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
 use base64::Engine;
@@ -18,11 +20,8 @@ use super::folder::Folder;
 use super::names::safe_name;
 use super::status::note;
 use super::stdout::Stdout;
-use waystation_client::assembly::Message;
-use waystation_crypto::identity::ClientId;
-use waystation_domain::clock::Millis;
+use waystation_client::{ClientId, Message, Pointer};
 use waystation_domain::text::escaped;
-use waystation_wire::attachment::Pointer;
 
 /// Why an attachment is gone.
 pub(super) const GONE: &str = "it was withdrawn, or has expired";
@@ -41,6 +40,8 @@ pub(super) struct Output {
     /// The directory for the messages. Standard output then gets only their paths.
     pub(super) folder: Option<Arc<Folder>>,
     is_json: bool,
+    /// Whether each message has to leave standard output before the next is written.
+    pub(super) has_reader: bool,
 }
 
 impl Output {
@@ -48,7 +49,8 @@ impl Output {
     pub(super) fn new(directory: Option<PathBuf>, recipient: ClientId, is_json: bool) -> anyhow::Result<Self> {
         let create = |path: &Path| Folder::new(path, recipient).context(format!("cannot create {}", path.display()));
         let folder = directory.as_deref().map(create).transpose()?.map(Arc::new);
-        Ok(Self { stdout: Stdout::open().context("cannot use standard output")?, folder, is_json })
+        let stdout = Stdout::open().context("cannot use standard output")?;
+        Ok(Self { has_reader: stdout.has_reader(), stdout, folder, is_json })
     }
 
     /// Whether standard output gets the exact bytes of each message.
@@ -56,50 +58,72 @@ impl Output {
         self.folder.is_none() && !self.is_json && !stdout().is_terminal()
     }
 
-    /// Writes a message, and blocks until it is on disk or the reader of the pipe has taken it. An attachment gets its
-    /// name in the folder, into which it must have been fetched. Without a folder, it is only described.
-    pub(super) fn write(&self, message: &Message) -> anyhow::Result<Written> {
-        let Message { from, data, pointer, .. } = message;
-        let size = pointer.as_ref().map_or(data.len() as u64, |pointer| pointer.size);
-        if let Some(folder) = &self.folder {
-            let context = || format!("cannot save it in {}", folder.directory.display());
-            self.print_path(message, size, &self.save(folder, message).with_context(context)?)?;
+    /// Saves ordinary messages in the folder, or gives an attachment its name there, and returns the paths. A caption
+    /// that no JSON carries is saved like an ordinary message, so that it is not lost.
+    pub(super) fn save(&self, messages: &[Message]) -> anyhow::Result<Vec<PathBuf>> {
+        let Some(folder) = &self.folder else { return Ok(Vec::new()) };
+        let save = || {
+            let [message @ Message { attachment: Some(pointer), .. }] = messages else { return folder.save(messages) };
+            if !pointer.caption.is_empty() && !self.is_json {
+                folder.save(messages)?;
+            }
+            Ok(vec![folder.publish(message, &pointer.name)?])
+        };
+        save().with_context(|| format!("cannot save it in {}", folder.directory.display()))
+    }
+
+    /// Writes messages, or the paths at which they were saved, and blocks until that is on disk or the reader of the
+    /// pipe has taken it. Returns the results of the first messages, and the failure at the next.
+    pub(super) fn write(&self, messages: &[(Message, Option<PathBuf>)]) -> (Vec<Written>, anyhow::Result<()>) {
+        let mut written = Vec::new();
+        let write = |(message, path): &(_, Option<PathBuf>)| self.write_one(message, path.as_deref());
+        let ended = messages.iter().map(write).try_for_each(|one| one.map(|one| written.push(one)));
+        match if written.is_empty() { Ok(()) } else { self.stdout.write(&[]) } {
+            Ok(()) => (written, ended),
+            unsettled => (Vec::new(), ended.and(unsettled)),
+        }
+    }
+
+    /// An attachment without a path is only described.
+    fn write_one(&self, message: &Message, path: Option<&Path>) -> anyhow::Result<Written> {
+        let Message { from, data, attachment, .. } = message;
+        let size = attachment.as_ref().map_or(data.len() as u64, |pointer| pointer.size);
+        if let Some(path) = path {
+            self.stdout.write_part(&self.path_line(message, size, path))?;
         } else if self.is_json {
-            self.stdout.write(json_line(&as_json(message, size, None)).as_bytes())?;
+            self.stdout.write_part(json_line(&as_json(message, size, None)).as_bytes())?;
         } else if self.takes_bytes() {
             note(&format!("From {from}: {}", DecimalBytes(size)));
-            self.stdout.write(data)?;
+            self.stdout.write_part(data)?;
         } else {
-            let body = match (pointer, as_text(data)) {
-                (Some(it), _) => {
-                    format!(" {}\n{}", summary(it), for_terminal(as_text(&it.caption).unwrap_or_default()))
-                }
+            let body = match (attachment, as_text(data)) {
+                (Some(it), text) => format!(" {}\n{}", summary(it), for_terminal(text.unwrap_or_default())),
                 (None, Some(text)) => format!("\n{}", for_terminal(text)),
                 (None, None) => return Ok(Written::NotText),
             };
-            self.stdout.write(format!("From {from} at {}:{body}", rfc3339(message.stored_at())).as_bytes())?;
+            self.stdout.write_part(format!("From {from} at {}:{body}", rfc3339(message.stored_at())).as_bytes())?;
         }
         Ok(Written::Done)
     }
 
     /// Writes what is left of an attachment that is gone: its line of JSON, or its caption.
     pub(super) fn write_gone(&self, message: &Message) -> anyhow::Result<()> {
-        let Some(pointer) = &message.pointer else { return Ok(()) };
+        let Some(pointer) = &message.attachment else { return Ok(()) };
         if self.is_json {
             let mut object = as_json(message, pointer.size, None);
             (object["status"], object["error"]) = ("gone".into(), GONE.into());
             self.stdout.write(json_line(&object).as_bytes())?;
         } else if let Some(folder) = self.folder.as_ref().filter(|_| !pointer.caption.is_empty()) {
-            folder.save(message.from, message.id, &pointer.caption)?;
+            folder.save(slice::from_ref(message))?;
         }
         Ok(())
     }
 
-    /// Says that a message has been saved.
-    pub(super) fn print_path(&self, message: &Message, size: u64, path: &Path) -> anyhow::Result<()> {
+    /// Returns the line that says that a message has been saved.
+    pub(super) fn path_line(&self, message: &Message, size: u64, path: &Path) -> Vec<u8> {
         match self.is_json {
-            true => self.stdout.write(json_line(&as_json(message, size, Some(path))).as_bytes()),
-            false => self.stdout.write(&[path.as_os_str().as_encoded_bytes(), b"\n"].concat()),
+            true => json_line(&as_json(message, size, Some(path))).into(),
+            false => [path.as_os_str().as_encoded_bytes(), b"\n"].concat(),
         }
     }
 
@@ -108,20 +132,11 @@ impl Output {
         let Some(folder) = &self.folder else { return Ok(()) };
         messages.iter().try_for_each(|message| folder.forget(message)).context("cannot delete a temporary file")
     }
-
-    /// A caption that no JSON carries is saved like an ordinary message, so that it is not lost.
-    fn save(&self, folder: &Folder, message: &Message) -> std::io::Result<PathBuf> {
-        let Some(pointer) = &message.pointer else { return folder.save(message.from, message.id, &message.data) };
-        if !pointer.caption.is_empty() && !self.is_json {
-            folder.save(message.from, message.id, &pointer.caption)?;
-        }
-        folder.publish(message, &pointer.name)
-    }
 }
 
 /// Describes an attachment for a warning.
 pub(super) fn describe(message: &Message) -> String {
-    format!("{} from {}", message.pointer.as_deref().map_or("a message".to_owned(), summary), message.from)
+    format!("{} from {}", message.attachment.as_deref().map_or("a message".to_owned(), summary), message.from)
 }
 
 fn summary(pointer: &Pointer) -> String {
@@ -136,7 +151,7 @@ pub(super) fn as_text(data: &[u8]) -> Option<&str> {
 /// Returns the object of `--json`, which has the path of the saved file, or else the text, or else the bytes in Base64.
 /// An attachment has its name and type in place of its contents.
 fn as_json(message: &Message, size: u64, path: Option<&Path>) -> Value {
-    let (Message { from, id, data, pointer, .. }, time) = (message, rfc3339(message.stored_at()));
+    let (Message { from, id, data, attachment: pointer, .. }, time) = (message, rfc3339(message.stored_at()));
     let mut object = json!({ "id": id.to_string(), "from": from.to_string(), "size": size, "time": time });
     if let Some(pointer) = pointer {
         object["name"] = safe_name(&pointer.name, 1).into();
@@ -167,8 +182,9 @@ fn for_terminal(text: &str) -> String {
 }
 
 /// Formats a time in UTC, to the second.
-pub(super) fn rfc3339(time: Millis) -> String {
-    Timestamp::from_second((time.0 / 1000).cast_signed()).unwrap_or_default().to_string()
+pub(super) fn rfc3339(time: SystemTime) -> String {
+    let seconds = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    Timestamp::from_second(seconds.cast_signed()).unwrap_or_default().to_string()
 }
 
 #[cfg(test)]

@@ -7,11 +7,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 
-use waystation_client::assembly::Message;
-use waystation_crypto::identity::ClientId;
+use waystation_client::{ClientId, Message, MessageId};
 use waystation_platform::backoff::Backoff;
-use waystation_wire::blob::MessageId;
 
 /// No further message is taken while this many bytes wait. Each counts with [`ENTRY_BYTES`] beyond its contents.
 const MAX_BYTES: usize = 256_000_000;
@@ -26,6 +25,8 @@ pub(super) struct Job {
     pub(super) message: Message,
     /// The command's output, if only sending it is left to do.
     pub(super) reply: Option<Bytes>,
+    /// Fetches its attachment before its turn, and yields nothing if that fails.
+    pub(super) ahead: Option<AbortOnDropHandle<Option<Vec<u8>>>>,
     backoff: Backoff,
 }
 
@@ -48,13 +49,18 @@ impl Queue {
         if !self.has_overflowed && self.known.insert((message.from, message.id)) {
             self.bytes += message.data.len() + ENTRY_BYTES;
             let jobs = self.held.get_mut(&message.from).unwrap_or(&mut self.ready);
-            jobs.push_back(Job { message, reply: None, backoff: Backoff::new(FIRST_BACKOFF, LONGEST_BACKOFF) });
+            let backoff = Backoff::new(FIRST_BACKOFF, LONGEST_BACKOFF);
+            jobs.push_back(Job { message, reply: None, ahead: None, backoff });
         }
     }
 
     /// Takes the next job, which must be passed to [`Queue::finish`] or [`Queue::hold`] before another is taken.
     pub(super) fn next(&mut self) -> Option<Job> {
         self.ready.pop_front()
+    }
+
+    pub(super) fn upcoming(&mut self) -> impl Iterator<Item = &mut Job> {
+        self.ready.iter_mut()
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -72,6 +78,7 @@ impl Queue {
         let sender = job.message.from;
         self.retries.push(Reverse((now + job.backoff.next(1.0), sender.0)));
         let (mut later, others): (VecDeque<_>, _) = self.ready.drain(..).partition(|job| job.message.from == sender);
+        later.iter_mut().for_each(|job| job.ahead = None);
         later.push_front(job);
         self.ready = others;
         self.held.insert(sender, later);
@@ -98,10 +105,12 @@ impl Queue {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
+    use waystation_client::advanced::{Chunk, Kind};
 
     pub fn message(sender: u8, sequence: u64, data: &Bytes) -> Message {
         let id = MessageId { stream: [0; 16], sequence };
-        Message { from: ClientId([sender; 32]), id, data: data.clone(), pointer: None, blobs: Default::default() }
+        let chunk = Chunk { kind: Kind::Message, id, total: data.len(), offset: 0, data: data.clone() };
+        Message::from_chunk("00000000-0000-7000-8000-000000000000".parse().unwrap(), ClientId([sender; 32]), chunk)
     }
 
     fn finish_all(queue: &mut Queue) -> Vec<u64> {

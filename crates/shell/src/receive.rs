@@ -2,34 +2,29 @@
 //! after that.
 
 mod files;
+mod runs;
 
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
-use indicatif::DecimalBytes;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::args::{Discard, Refuse};
+use super::args::{Discard, Refuse, Relay};
 use super::downloads::{Downloads, Stage};
 use super::exec::{Exec, Step};
-use super::output::{Output, Written};
+use super::outcomes::INTERRUPTED;
+use super::output::Output;
 use super::refusing::{self, Refusing};
 use super::status::Status;
 use super::{ReceiveArgs, cancelled_by_signal, key};
 use crate::Environment;
 use crate::process::{Failure, block_on, block_on_one_worker};
-use waystation_client::Observer;
-use waystation_client::assembly::Message;
-use waystation_client::dialer::{Dialer, GaveUp};
-use waystation_client::inbox::{Event, Inbox, Wanted};
-use waystation_client::outbox::INTERRUPTED;
-use waystation_client::reasons::explain;
-use waystation_client::requests::Request;
-use waystation_crypto::identity::ClientId;
+use waystation_client::advanced::{Event, Request, Wanted};
+use waystation_client::{Client, ClientId, Error, Inbox, Message, Observer};
 
 /// The time that the relay gets to confirm the last acknowledgments before the command exits.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
@@ -44,6 +39,7 @@ const UNWRITTEN: &str = "a message stays at the relay, because it cannot be writ
 
 /// The loop of the command.
 struct Receiver {
+    client: Client,
     inbox: Inbox,
     output: Arc<Output>,
     /// The command that gets the messages in place of `output`.
@@ -95,25 +91,26 @@ pub fn receive(arguments: ReceiveArgs, environment: &Environment) -> Result<(), 
     if senders.is_empty() && (discard.contains(&Discard::Others) || refuse.contains(&Refuse::Others)) {
         return Err(Failure::Usage(anyhow!("\"others\" are the senders that --from leaves out, so give --from too")));
     }
-    let relay = relay.relay(environment, follow)?;
-    let status = Arc::new(Status::default());
+    let Relay { options, retry_for, status, .. } = relay.relay(environment, follow)?;
     let identity = key::read(&key.key)?;
-    let (own_id, dialer) = (identity.id(), Dialer::new(relay, identity, status.clone()));
     if list_refused || !allow.is_empty() {
-        return Ok(block_on(refusing::manage(Inbox::new(dialer, Wanted::Nobody), allow, list_refused, json))?);
+        let inbox = || Client::new(identity, options).inbox_for(Wanted::Nobody);
+        return Ok(block_on(async { refusing::manage(inbox(), allow, list_refused, json).await })?);
     }
-    let mut inbox = Inbox::new(dialer.clone(), wanted(senders, &refuse));
-    let refusing = Refusing::new(refuse, follow, &mut inbox);
-    let output = Arc::new(Output::new(output, own_id, json)?);
+    let output = Arc::new(Output::new(output, identity.id(), json)?);
 
     let left_behind = block_on_one_worker(async {
+        let client = Client::new(identity, options);
+        let mut inbox = client.inbox_for(wanted(senders, &refuse));
+        let refusing = Refusing::new(refuse, follow, &mut inbox);
         let mut receiver = Receiver {
+            client: client.clone(),
             inbox,
             output,
-            downloads: Downloads::new(&dialer),
+            downloads: Downloads::new(client.clone(), retry_for),
             unconfirmed: Vec::new(),
             sweep_at: Instant::now(),
-            exec: exec.map(|command| Exec::new(command, dialer, reply, follow)),
+            exec: exec.map(|command| Exec::new(command, client.clone(), reply, follow)),
             refusing,
             status,
             stop: cancelled_by_signal()?,
@@ -126,13 +123,13 @@ pub fn receive(arguments: ReceiveArgs, environment: &Environment) -> Result<(), 
             has_missed_file: false,
         };
         let result = receiver.run().await;
-        receiver.close_downloads().await;
+        receiver.close_downloads();
         receiver.status.clear();
         // A signal is the normal end of a follower, unless it still waits for a number of messages.
         let is_cut_short = count.is_some() && receiver.remaining > 0;
         let left_behind = receiver.left_behind.take().filter(|_| !follow || is_cut_short);
         // The messages that were written before a failure must not come again either.
-        let closed = await_confirmation(receiver.inbox.close(), &receiver.stop).await;
+        let (closed, ()) = tokio::join!(await_confirmation(receiver.inbox.close(), &receiver.stop), client.close());
         result.and(closed.and_then(|()| receiver.output.forget(&receiver.unconfirmed)))?;
         let missed =
             (receiver.has_missed_file && !follow).then(|| "the output lacks an attachment that is gone".into());
@@ -160,6 +157,8 @@ impl Receiver {
     async fn run(&mut self) -> anyhow::Result<()> {
         let stop = self.stop.clone();
         while self.has_work() {
+            // What has been handled must not come again if the command is killed during the next step.
+            self.inbox.flush();
             let exec = self.exec.as_mut().filter(|_| self.remaining > 0);
             tokio::select! {
                 biased;
@@ -169,7 +168,7 @@ impl Receiver {
                 }
                 step = next_step(exec) => self.take_step(step).await?,
                 report = self.downloads.next(self.remaining) => self.take_report(report).await?,
-                event = self.inbox.next() => self.handle(event.context("cannot receive")?).await?,
+                event = self.inbox.next_event() => self.handle(event.context("cannot receive")?).await?,
             }
         }
         if self.exec.as_ref().is_some_and(|exec| exec.queue.has_overflowed) && self.remaining > 0 {
@@ -204,7 +203,7 @@ impl Receiver {
                 tokio::select! {
                     step = next_step(self.exec.as_mut().filter(|exec| exec.is_busy())) => self.take_step(step).await?,
                     report = self.downloads.next(self.remaining) => self.take_report(report).await?,
-                    event = self.inbox.next() => self.handle(event.context("cannot receive")?).await?,
+                    event = self.inbox.next_event() => self.handle(event.context("cannot receive")?).await?,
                 }
             }
             Ok(())
@@ -220,10 +219,6 @@ impl Receiver {
                 }
             }
             Event::Answer((Request::List, result)) => self.refusing.listed(&result.unwrap_or_default()),
-            Event::Answer((_, result)) => {
-                let step = self.exec.as_mut().and_then(|exec| exec.replied(result.map(drop)));
-                self.take_step(step).await?;
-            }
             Event::Confirmed => {
                 self.output.forget(&std::mem::take(&mut self.unconfirmed))?;
                 self.sweep_if_due().context("cannot delete abandoned files")?;
@@ -234,10 +229,10 @@ impl Receiver {
                     Box::pin(self.handle(event)).await?;
                 }
             }
-            Event::Message(message) if message.pointer.is_some() => self.take_attachment(message).await?,
+            Event::Message(message) if message.attachment.is_some() => self.take_attachment(message).await?,
             Event::Message(message) => match &mut self.exec {
                 Some(exec) => exec.queue.add(message),
-                None => self.write(message).await?,
+                None => self.write_run(message).await?,
             },
             Event::Unwanted(blob, from, attachment) => {
                 let is_refused = self.refusing.deal_with(&mut self.inbox, blob, Some(from));
@@ -261,8 +256,8 @@ impl Receiver {
             }
             Event::NoRoom => self.leave_behind("incomplete files fill the memory, so further ones wait".to_owned()),
             Event::CaughtUp { gap } => {
-                if let Some(reason) = &gap {
-                    self.leave_behind(format!("more messages may be waiting: {}", explain(reason)));
+                if let Some(reason) = gap {
+                    self.leave_behind(Error::PartialBacklog(reason).to_string());
                 }
                 self.sweep_at = Instant::now();
                 self.sweep_if_due().context("cannot delete abandoned files")?;
@@ -271,6 +266,7 @@ impl Receiver {
                     self.settle_incomplete().context("cannot deal with the incomplete files")?;
                 }
             }
+            _ => {}
         }
         Ok(())
     }
@@ -279,7 +275,6 @@ impl Receiver {
         match step {
             Some(Step::Handled(message)) => self.acknowledge(message),
             Some(Step::Unfetched(message, error)) => self.pass_over(message, &error).await?,
-            Some(Step::Reply(reply)) => self.inbox.ask(reply),
             Some(Step::Failed(failure)) => {
                 self.status.warn(&failure);
                 self.left_behind = Some("some messages were not handled, and are still waiting".to_owned());
@@ -291,9 +286,9 @@ impl Receiver {
 
     /// Counts a message as handled. An attachment is released first, because only its pointer reminds a later run.
     fn acknowledge(&mut self, message: Message) {
-        match message.pointer {
+        match message.attachment {
             Some(_) => self.downloads.add(message, Stage::Release),
-            None => self.inbox.acknowledge(message),
+            None => self.inbox.acknowledge(&message),
         }
         self.remaining -= 1;
         if self.remaining == 0 {
@@ -308,21 +303,6 @@ impl Receiver {
     ) -> anyhow::Result<T> {
         let output = self.output.clone();
         within_grace(&self.stop, spawn_blocking(move || write(&output))).await??
-    }
-
-    /// Writes a message, and acknowledges it only if that has succeeded.
-    async fn write(&mut self, message: Message) -> anyhow::Result<()> {
-        self.status.clear();
-        let copy = message.clone();
-        match self.blocking(move |output| output.write(&copy)).await.context(UNWRITTEN)? {
-            Written::Done => self.acknowledge(message),
-            Written::NotText => self.leave_behind(format!(
-                "a file of {} from {} is not text, and stays at the relay: fetch it with --output DIRECTORY",
-                DecimalBytes(message.data.len() as u64),
-                message.from
-            )),
-        }
-        Ok(())
     }
 
     /// Keeps a reason for the command's last line. A command that follows the mailbox has no last line, so it warns
@@ -344,7 +324,7 @@ async fn next_step(exec: Option<&mut Exec>) -> Option<Step> {
 
 /// Waits until the relay has confirmed the deletion of all written messages.
 async fn await_confirmation(
-    closing: impl Future<Output = Result<(), GaveUp>>,
+    closing: impl Future<Output = Result<(), Error>>,
     stop: &CancellationToken,
 ) -> anyhow::Result<()> {
     let closed = within_grace(stop, timeout(CONFIRM_TIMEOUT, closing)).await;

@@ -1,20 +1,16 @@
 //! The options of `receive` with which a mailbox's owner refuses senders at the relay, lists them, and undoes that.
 
 use std::collections::HashSet;
+use std::time::{Duration, UNIX_EPOCH};
 
-use anyhow::{Context, anyhow};
+use anyhow::Context;
 use serde_json::json;
 
 use super::args::Refuse;
 use super::output::rfc3339;
 use super::process::print_line;
-use waystation_client::inbox::{Event, Inbox};
-use waystation_client::reasons::explain;
-use waystation_client::requests::Request;
-use waystation_crypto::identity::ClientId;
-use waystation_domain::clock::Millis;
-use waystation_domain::mailbox::BlobId;
-use waystation_wire::vauchi::extensions::RefusedSender;
+use waystation_client::advanced::{BlobId, Event, RefusedSender, Request};
+use waystation_client::{ClientId, Error, Inbox, Reason};
 
 /// Most refusals that wait for the relay's answer. They count against the rate limit, which a flood of new keys would
 /// otherwise use up. A sender who is passed over is refused at its next blob. One whose id is given never is passed
@@ -106,22 +102,23 @@ impl Refusing {
         inbox: &mut Inbox,
         blob: BlobId,
         from: Option<ClientId>,
-        failure: Option<String>,
+        failure: Option<Error>,
     ) -> Option<String> {
         self.pending.remove(&from);
+        let reason = failure.as_ref().and_then(Error::reason).cloned();
         // The blob may have gone with those of a sender who was refused a moment ago.
-        if failure == Some(explain("not_found")) {
+        if reason == Some(Reason::NotFound) {
             inbox.delete(blob);
             return None;
         }
         self.unmatched.retain(|refuse| !refuse.names(from));
         // Without the blob, a later run could not refuse its sender.
-        if failure == Some(explain("unavailable")) {
+        if reason == Some(Reason::Unavailable) {
             return failure.map(|cause| format!("a sender cannot be refused yet: {cause}"));
         }
         inbox.delete(blob);
         let cause = failure?;
-        self.has_failed |= cause != explain("anonymous");
+        self.has_failed |= reason != Some(Reason::Anonymous);
         let failure = format!("a sender cannot be refused, so only its messages are deleted: {cause}");
         if self.rounds_left.is_none() {
             return Some(failure);
@@ -174,14 +171,14 @@ pub(super) async fn manage(mut inbox: Inbox, allow: Vec<String>, lists: bool, js
 async fn answer(inbox: &mut Inbox, request: Request) -> anyhow::Result<Vec<RefusedSender>> {
     inbox.ask(request);
     loop {
-        if let Event::Answer((_, result)) = inbox.next().await? {
-            return result.map_err(|cause| anyhow!(cause));
+        if let Event::Answer((_, result)) = inbox.next_event().await? {
+            return Ok(result?);
         }
     }
 }
 
 fn print(RefusedSender { id, sender_id, since_ms, muted }: &RefusedSender, json: bool) {
-    let since = rfc3339(Millis(*since_ms));
+    let since = rfc3339(UNIX_EPOCH + Duration::from_millis(*since_ms));
     if json {
         print_line(format_args!("{}", json!({ "id": id, "from": sender_id, "since": since, "muted": muted })));
     } else {
@@ -192,33 +189,17 @@ fn print(RefusedSender { id, sender_id, since_ms, muted }: &RefusedSender, json:
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use std::sync::Arc;
-    use std::time::Duration;
-
     use super::*;
-    use crate::status::Status;
-    use waystation_client::dialer::{Dialer, Relay};
-    use waystation_client::inbox::Wanted;
-    use waystation_crypto::identity::Identity;
-    use waystation_outbound::{Outbound, public_roots};
+    use waystation_client::{Client, Identity, Options};
 
-    /// The tests never wait for an event, so this dialer does not connect and no relay answers.
-    pub fn idle_dialer() -> Dialer {
-        let relay = Relay {
-            urls: vec!["ws://localhost".parse().unwrap()],
-            outbound: Outbound::direct(public_roots(&Default::default())),
-            token: Box::new(|| Ok(None)),
-            is_token_renewed: false,
-            retry_for: Duration::ZERO,
-            retries_at_start: false,
-        };
-        let identity = Identity::from_seed([1; 32]).unwrap();
-        Dialer::new(relay, identity, Arc::new(Status::default()))
+    /// The tests never wait for an event, so this client does not connect and no relay answers.
+    pub fn idle_client() -> Client {
+        Client::new(Identity::from_seed([1; 32]).unwrap(), Options::new(["ws://localhost"]).unwrap())
     }
 
-    #[test]
-    fn a_flood_of_keys_waits_for_few_refusals_and_the_rest_are_refused_at_their_next_blob() {
-        let mut inbox = Inbox::new(idle_dialer(), Wanted::Nobody);
+    #[tokio::test]
+    async fn a_flood_of_keys_waits_for_few_refusals_and_the_rest_are_refused_at_their_next_blob() {
+        let mut inbox = idle_client().inbox();
         let mut refusing = Refusing::new(vec![Refuse::Others], false, &mut inbox);
         let blob: BlobId = "00000000-0000-7000-8000-000000000000".parse().unwrap();
         let senders: Vec<_> = (0..100).map(|number| Some(ClientId([number; 32]))).collect();
@@ -233,10 +214,10 @@ pub(crate) mod tests {
         assert!(refusing.shortfalls().all(|text| text.contains("not refused")) && refusing.shortfalls().count() == 1);
 
         assert!(refusing.deal_with(&mut inbox, blob, senders[MAX_PENDING]));
-        refusing.answered(&mut inbox, blob, senders[MAX_PENDING], Some(explain("unavailable")));
+        refusing.answered(&mut inbox, blob, senders[MAX_PENDING], Some(Error::Refused(Reason::Unavailable.into())));
         assert!(refusing.deal_with(&mut inbox, blob, senders[MAX_PENDING]));
         assert!(!refusing.is_settled(), "a node that was away for a moment has ended all refusals");
-        refusing.answered(&mut inbox, blob, senders[MAX_PENDING], Some(explain("too_many_refused")));
+        refusing.answered(&mut inbox, blob, senders[MAX_PENDING], Some(Error::Refused(Reason::TooManyRefused.into())));
         assert!(refusing.deal_with(&mut inbox, blob, senders[MAX_PENDING + 1]));
         assert!(refusing.is_settled(), "a sender was refused although the list is full");
     }

@@ -13,7 +13,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use foldhash::quality::RandomState;
 
-use waystation_client::outbox::Source;
+use waystation_client::advanced::Source;
 
 /// The bytes that one hash covers. The hashes of a file of 4 GiB then take half a megabyte.
 const BLOCK_BYTES: u64 = 64 * 1024;
@@ -53,7 +53,7 @@ impl Regular {
     }
 
     /// Returns bytes as they were when the file was opened, or fails.
-    pub(super) fn read_at(&self, offset: u64, most: u64) -> io::Result<Vec<u8>> {
+    fn read_at(&self, offset: u64, most: u64) -> io::Result<Vec<u8>> {
         let (hashes, size) = (self.hashes(), self.metadata.len());
         let (start, end) = (offset.min(size), (offset + most).min(size));
         let read = self.read_range(start..end);
@@ -102,12 +102,12 @@ fn changed() -> io::Error {
 }
 
 impl Source for Regular {
-    fn size(&self) -> usize {
-        self.metadata.len() as usize
+    fn size(&self) -> u64 {
+        self.metadata.len()
     }
 
-    fn read(&self, range: Range<usize>) -> io::Result<Bytes> {
-        self.read_at(range.start as u64, range.len() as u64).map(Bytes::from)
+    fn read(&self, offset: u64, length: usize) -> io::Result<Bytes> {
+        self.read_at(offset, length as u64).map(Bytes::from)
     }
 }
 

@@ -12,25 +12,20 @@ use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use indicatif::DecimalBytes;
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
-use super::attach::{Attacher, Sent, Upload};
+use super::args::Relay;
+use super::attach::{Attacher, Upload};
 use super::input::{Attached, Input, Opened, is_stdin_ignored};
+use super::outcomes::{AFTER_FAILURE, INTERRUPTED, Outcome, Recipients, Sent, unless_stopped};
 use super::regular::Regular;
 use super::status::{Status, note, print};
 use super::{SendArgs, cancelled_by_signal, checkpoint, key};
 use crate::Environment;
 use crate::process::{Failure, block_on, block_on_one_worker};
-use waystation_client::Observer;
-use waystation_client::dialer::Dialer;
-use waystation_client::error::TransferError;
-use waystation_client::outbox::{Outbox, Outcome};
-use waystation_client::transfers::{Transfers, Turn};
+use waystation_client::advanced::{MAX_RECIPIENTS, Turn};
+use waystation_client::{AttachmentId, Client, Observer, Outgoing};
 use waystation_domain::digest;
-use waystation_wire::attachment::AttachmentId;
-
-/// The most recipients of one command, as in the JavaScript library.
-const MAX_RECIPIENTS: usize = 1000;
 
 /// The most uploads that are on their way, and the most that wait for their pointers to be sent.
 const MAX_AHEAD: usize = 16;
@@ -55,11 +50,11 @@ pub fn send(arguments: SendArgs, environment: &Environment) -> Result<(), Failur
     if name.is_some() && attachments.len() > 1 {
         return Err(Failure::Usage(anyhow!("--name is for one attachment, so send the others separately")));
     }
-    let (relay, status) = (relay.relay(environment, false)?, Arc::new(Status::default()));
+    let Relay { options, urls, status, .. } = relay.relay(environment, false)?;
     let folders = checkpoint::folders(environment, &key.key);
     if !withdraw.is_empty() {
-        let dialer = Dialer::new(relay, key::read(&key.key)?, status.clone());
-        return Ok(block_on(withdraw_all(&dialer, withdraw, &folders))?);
+        let identity = key::read(&key.key)?;
+        return Ok(block_on(async { withdraw_all(Client::new(identity, options), withdraw, &folders).await })?);
     }
     if files.is_empty() && attachments.is_empty() {
         files.push("-".into());
@@ -68,15 +63,13 @@ pub fn send(arguments: SendArgs, environment: &Environment) -> Result<(), Failur
     let inputs = Result::from_iter(messages.chain(attachments.into_iter().map(|path| Input::new(path, true))))?;
     // A script that runs in the wrong folder becomes a new sender, whom its recipient does not know, so it is told too.
     let identity = key::read_or_create(&key.key, print)?;
-    let urls = BTreeSet::from_iter(relay.urls.iter().map(|url| url.relay.mailbox()));
-    let options = format!("{:?}", (urls, BTreeSet::from_iter(seen.iter().map(|to| to.0)), ttl, &name, &media_type));
-    let secret = digest(&[identity.export_secret().as_bytes(), options.as_bytes()]);
-    let dialer = Dialer::new(relay, identity, status.clone());
+    let arguments = format!("{:?}", (urls, BTreeSet::from_iter(seen.iter().map(|to| to.0)), ttl, &name, &media_type));
+    let secret = digest(&[identity.export_secret().as_bytes(), arguments.as_bytes()]);
 
     Ok(block_on_one_worker(async {
         let mut interrupt = signal(SignalKind::interrupt())?;
         let attacher = Attacher {
-            transfers: Transfers::new(&dialer),
+            client: Client::new(identity, options.wait_for_room(true).stop_at_failure(true)),
             status,
             stop: cancelled_by_signal()?,
             interrupt: async move { interrupt.recv().await.unwrap_or(()) }.boxed().shared(),
@@ -87,15 +80,15 @@ pub fn send(arguments: SendArgs, environment: &Environment) -> Result<(), Failur
             lifetime: ttl.map(Duration::from_secs),
             done: Default::default(),
             is_suspended: false.into(),
-            recipients: watch::Sender::new(recipients.clone()),
+            recipients: Recipients::new(recipients),
         };
-        send_all(inputs, Outbox::new(dialer, &recipients)?, attacher, json).await
+        send_all(inputs, attacher, json).await
     })?)
 }
 
-async fn send_all(mut inputs: Vec<Input>, mut outbox: Outbox, attacher: Attacher, json: bool) -> anyhow::Result<()> {
+async fn send_all(mut inputs: Vec<Input>, attacher: Attacher, json: bool) -> anyhow::Result<()> {
     let (sender, prepared) = mpsc::channel(MAX_AHEAD);
-    let in_turn = stream::iter(&mut inputs).then(async |input| (input, attacher.transfers.turn().await));
+    let in_turn = stream::iter(&mut inputs).then(async |input| (input, attacher.client.transfers().turn().await));
     let uploads = in_turn.map(|(input, turn)| prepare(input, turn, &attacher)).buffered(MAX_AHEAD);
     let preparing = async move {
         let mut uploads = pin!(uploads);
@@ -104,12 +97,12 @@ async fn send_all(mut inputs: Vec<Input>, mut outbox: Outbox, attacher: Attacher
         }
         Ok(())
     };
-    let failures = tokio::try_join!(preparing, send_prepared(prepared, &mut outbox, &attacher, json))?.1;
+    let failures = tokio::try_join!(preparing, send_prepared(prepared, &attacher, json))?.1;
     // This comes last, so that the writer of a pipe has had some time.
     if is_stdin_ignored(&inputs).unwrap_or(false) {
         attacher.status.warn("standard input was not sent: add --file - to send it as a message too");
     }
-    tokio::join!(outbox.close(), attacher.close());
+    attacher.close().await;
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
     Ok(())
 }
@@ -117,8 +110,9 @@ async fn send_all(mut inputs: Vec<Input>, mut outbox: Outbox, attacher: Attacher
 async fn prepare<'a>(input: &'a mut Input, turn: Turn, by: &Attacher) -> anyhow::Result<(Option<&'a Path>, Prepared)> {
     let prepared = match input.open() {
         Ok(Opened::Attachment(contents)) => {
-            let (copy, upload) = (contents.try_clone(), by.upload(contents, input.path.as_deref(), turn).await?);
-            Prepared::Attachment(upload.into(), matches!(copy, Some(Attached::File(file)) if file.has_grown()))
+            let file = if let Attached::File(file) = &contents { Some(file.clone()) } else { None };
+            let upload = by.upload(contents, input.path.as_deref(), turn).await?;
+            Prepared::Attachment(upload.into(), file.is_some_and(|file| file.has_grown()))
         }
         Ok(Opened::Message(file)) => Prepared::Message(Box::new(Ok(file)), turn),
         Err(error) => Prepared::Message(Box::new(Err(error)), turn),
@@ -129,17 +123,14 @@ async fn prepare<'a>(input: &'a mut Input, turn: Turn, by: &Attacher) -> anyhow:
 /// Sends messages and pointers in order, and returns a line for each failure.
 async fn send_prepared(
     mut prepared: mpsc::Receiver<(Option<&Path>, Prepared)>,
-    outbox: &mut Outbox,
     attacher: &Attacher,
     json: bool,
 ) -> anyhow::Result<Vec<String>> {
     let mut failures = Vec::new();
     loop {
         let (mut batch, mut uploads, mut files, mut message) = (Vec::new(), Vec::new(), Vec::new(), None);
-        tokio::select! {
-            biased;
-            count = prepared.recv_many(&mut batch, MAX_AHEAD) => if count == 0 { return Ok(failures) },
-            () = outbox.stand_by(&attacher.transfers) => {}
+        if prepared.recv_many(&mut batch, MAX_AHEAD).await == 0 {
+            return Ok(failures);
         }
         for (path, input) in batch {
             match input {
@@ -151,18 +142,28 @@ async fn send_prepared(
             }
         }
         if !uploads.is_empty() {
-            for (sent, (path, has_grown)) in attacher.announce(outbox, uploads).await?.iter().zip(files) {
+            for (sent, (path, has_grown)) in attacher.announce(uploads).await.iter().zip(files) {
                 failures.extend(report(sent, path, has_grown, &attacher.status, json));
             }
         }
         if let Some((path, file, _turn)) = message {
-            let file = file?;
-            let outcomes = outbox.send(&file, attacher.lifetime, &attacher.stop).await;
-            attacher.recipients.send_replace(outbox.recipients());
+            let file = Arc::new(file?);
+            let outcomes = send_message(file.clone(), attacher).await;
             let sent = Sent { outcomes, size: file.metadata.len(), attachment: None };
             failures.extend(report(&sent, path, file.has_grown(), &attacher.status, json));
         }
     }
+}
+
+async fn send_message(
+    file: Arc<Regular>,
+    Attacher { client, recipients, stop, lifetime, .. }: &Attacher,
+) -> Vec<Outcome> {
+    if recipients.are_all_failed() || stop.is_cancelled() {
+        return recipients.fail(if recipients.are_all_failed() { AFTER_FAILURE } else { INTERRUPTED });
+    }
+    let sending = client.send_to_many(&recipients.left.borrow(), Outgoing::from_source(file).lifetime(*lifetime));
+    recipients.conclude(&unless_stopped(sending, stop).await)
 }
 
 /// Tells the user what has become of an input, except for its failures, which are returned.
@@ -186,15 +187,15 @@ fn report(sent: &Sent, path: Option<&Path>, has_grown: bool, status: &Status, js
 }
 
 /// Withdraws all attachments, and fails unless each of them was there.
-async fn withdraw_all(dialer: &Dialer, mut ids: Vec<AttachmentId>, folders: &[PathBuf]) -> anyhow::Result<()> {
-    let (transfers, mut seen, mut failures) = (Transfers::new(dialer), HashSet::new(), Vec::new());
+async fn withdraw_all(client: Client, mut ids: Vec<AttachmentId>, folders: &[PathBuf]) -> anyhow::Result<()> {
+    let (mut seen, mut failures) = (HashSet::new(), Vec::new());
     ids.retain(|id| seen.insert(id.0));
     for id in ids {
         checkpoint::forget(folders, id).context("cannot delete the checkpoint of the upload")?;
         // The relay confirms any withdrawal, because it also applies it to the stores that are down.
-        let found = match transfers.find(id).await {
-            Err(error @ TransferError::GaveUp(_)) => Err(error),
-            found => transfers.withdraw(id).await.map(|()| found),
+        let found = match client.transfers().find(id).await {
+            Err(error) if error.is_disconnected() => Err(error),
+            found => client.withdraw(id).await.map(|()| found),
         };
         match found.with_context(|| format!("cannot withdraw {id}"))? {
             Ok(()) => {}
@@ -207,12 +208,12 @@ async fn withdraw_all(dialer: &Dialer, mut ids: Vec<AttachmentId>, folders: &[Pa
             }
         }
     }
-    transfers.close().await;
+    client.close().await;
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
     Ok(())
 }
 
-fn print_json(Outcome { to, id, failure, .. }: &Outcome, sent: &Sent, file: Option<&Path>) -> io::Result<()> {
+fn print_json(Outcome { to, id, failure }: &Outcome, sent: &Sent, file: Option<&Path>) -> io::Result<()> {
     let status = if failure.is_none() { "stored" } else { "failed" };
     let mut line = json!({ "id": id.to_string(), "to": to.to_string(), "size": sent.size, "status": status });
     let (file, attachment) = (file.map(|path| path.display().to_string()), sent.attachment.map(|id| id.to_string()));

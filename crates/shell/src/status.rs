@@ -6,6 +6,7 @@ use std::io::{IsTerminal, Write, stderr};
 use indicatif::{ProgressBar, ProgressStyle};
 use parking_lot::Mutex;
 
+use super::advice::advised;
 use waystation_client::Observer;
 
 const TEMPLATE: &str = "{bar:40} {decimal_bytes} of {decimal_total_bytes}, {decimal_bytes_per_sec}";
@@ -56,6 +57,6 @@ impl Observer for Status {
 
     fn warn(&self, text: &str) {
         self.clear();
-        print(&format!("warning: {text}"));
+        print(&format!("warning: {}", advised(text)));
     }
 }

@@ -5,7 +5,7 @@
 //! so the write waits until the reader has taken them.
 
 use std::fs::File;
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::FileTypeExt;
 use std::time::Duration;
@@ -26,6 +26,12 @@ pub(super) struct Stdout(File);
 impl Stdout {
     pub(super) fn open() -> io::Result<Self> {
         Ok(Self(io::stdout().as_fd().try_clone_to_owned()?.into()))
+    }
+
+    /// Whether a reader takes the bytes at its own pace, and may stop between two messages.
+    pub(super) fn has_reader(&self) -> bool {
+        let is_sink = self.0.metadata().is_ok_and(|it| it.is_file() || it.file_type().is_char_device());
+        !is_sink || self.0.is_terminal()
     }
 
     /// Writes all bytes, and blocks until they are on disk or the pipe's reader has read them.

@@ -31,7 +31,8 @@ pub const MAX_NAME_BYTES: usize = 1024;
 /// The longest media type, in bytes.
 pub const MAX_TYPE_BYTES: usize = 255;
 
-const MAX_CAPTION_BYTES: usize = 8192;
+/// The longest caption, in bytes.
+pub const MAX_CAPTION_BYTES: usize = 8192;
 
 /// The id of an attachment, which is the public key that verifies its chunks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -10,9 +10,14 @@
 
 pub mod attachment;
 pub mod blob;
+#[cfg(feature = "server")]
 pub mod dcp;
+#[cfg(feature = "server")]
 pub mod expo;
+#[cfg(feature = "server")]
 pub mod gossip;
+#[cfg(feature = "server")]
 pub mod p2p;
+#[cfg(feature = "server")]
 pub mod turn_link;
 pub mod vauchi;

@@ -59,13 +59,13 @@ async fn a_failure_holds_back_its_sender_and_nobody_else() {
 }
 
 #[tokio::test]
-async fn a_bot_answers_a_hundred_messages_over_one_connection_and_obeys_the_rate_limit() {
+async fn a_bot_answers_a_hundred_messages_over_one_connection_each_way_and_obeys_the_rate_limit() {
     let (node, shell) = Shell::at_new_node(&[("RELAY_RATE_LIMIT", "98")]).await;
     send_numbers(&shell, "alice", 0..50).await;
     send_numbers(&shell, "carol", 50..100).await;
     let before = connections(&node);
     shell.succeeds(&format!("{RECEIVE} --reply --exec 'sed s/^/re:/'")).await;
-    assert_eq!(connections(&node), before + 1);
+    assert_eq!(connections(&node), before + 2);
     assert_eq!(shell.succeeds("waystation receive --key alice.key").await, lines("re:", 0..50));
     assert_eq!(shell.succeeds("waystation receive --key carol.key").await, lines("re:", 50..100));
 }

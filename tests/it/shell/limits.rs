@@ -4,6 +4,8 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use waystation::crypto::identity::Identity;
 
 use super::{Shell, ended, json_lines};
+use crate::admission::{SECRET, token};
+use crate::support::admin::printed;
 use crate::support::tcp_proxy::TcpProxy;
 use crate::support::{free_address, in_time};
 
@@ -23,6 +25,18 @@ async fn a_full_mailbox_fails_only_its_own_copies() {
     assert_eq!(statuses, ["failed", "stored", "failed", "stored"]);
     assert_eq!(shell.succeeds("waystation receive --key carol.key").await, "three\nfour\n");
     assert_eq!(shell.bobs_mail().await, "one\ntwo\n");
+}
+
+#[tokio::test]
+async fn a_sender_is_told_of_its_quota_and_of_a_lost_device() {
+    let (node, mut shell) = Shell::at_new_node(&[SECRET, ("RELAY_SUBJECT_MAX_STORAGE_BYTES", "2000")]).await;
+    shell.set("WAYSTATION_TOKEN", &token("alice"));
+    let (_, lost) = (shell.id("alice").await, shell.id("lost").await);
+    printed(node.node().admin, &["block", &lost]).await;
+    let send = "waystation send --key alice.key --retry-for 0";
+    shell.fails(&format!("head -c 1000 /dev/zero | {send} {lost} $BOB"), 1, "recipient_gone").await;
+    assert_eq!(node.count_blobs(), 1);
+    shell.fails(&format!("head -c 1000 /dev/zero | {send} $BOB"), 1, "subject_quota").await;
 }
 
 #[tokio::test]
@@ -67,6 +81,7 @@ async fn a_file_passes_through_a_smaller_share_or_node_if_its_chunks_are_saved()
         let mut warnings = BufReader::new(sender.stderr.take().unwrap()).lines();
         let warning = in_time("the sender warns", warnings.next_line()).await.unwrap().unwrap();
         assert!(warning.contains("waiting for") && warning.contains(reason), "{warning}");
+        assert!(limit != TWO_BLOBS || warning.contains("needs --attach"), "{warning}");
         shell.succeeds("cmp file $(waystation receive --key bob.key --output inbox --follow --count 1)").await;
         assert_eq!((ended(sender).await.code, node.count_blobs()), (Some(0), 0));
     }

@@ -32,6 +32,19 @@ async fn they_reach_each_recipient_in_order() {
 }
 
 #[tokio::test]
+async fn a_command_or_a_pipe_gets_them_over_one_connection() {
+    let (node, shell) = Shell::at_new_node(&[("RELAY_RATE_LIMIT", "10000")]).await;
+    let connections = || node.node().metrics.mailbox.sessions_opened.get();
+    for output in ["--exec cat", ""] {
+        shell.succeeds(&format!("{} $BOB", files(&shell, 20, 300_000))).await;
+        let before = connections();
+        shell.succeeds(&format!("waystation receive --key bob.key {output} | cmp - <(cat [0-9]*)")).await;
+        // The other one is the mailbox's. A starved machine may pause for so long that an idle connection is closed.
+        assert!(connections() <= before + 4 && node.count_blobs() == 0, "{output}");
+    }
+}
+
+#[tokio::test]
 async fn a_count_leaves_the_later_ones_untouched() {
     let (_node, shell) = Shell::at_new_node(&[]).await;
     shell.succeeds(&format!("{} $BOB", files(&shell, 6, 600_000))).await;

@@ -25,6 +25,19 @@ async fn a_pipe_loses_no_message_that_its_reader_has_not_taken() {
 }
 
 #[tokio::test]
+async fn messages_that_share_their_syncs_keep_their_order_and_their_count() {
+    let (node, shell) = Shell::at_new_node(&[("RELAY_RATE_LIMIT", "10000")]).await;
+    let files = "$(for n in {1..200}; do echo $n >$n; echo --file $n; done)";
+    shell.succeeds(&format!("waystation send --key alice.key $BOB {files}")).await;
+    let receive = "waystation receive --key bob.key";
+    shell
+        .succeeds(&format!("{receive} --count 70 >got && {receive} --count 70 --output inbox | xargs cat >>got"))
+        .await;
+    assert_eq!((shell.succeeds("ls -A inbox/* | wc -l").await.trim(), node.count_blobs()), ("70", 60));
+    shell.succeeds(&format!("{receive} >>got && seq 200 | cmp - got")).await;
+}
+
+#[tokio::test]
 async fn a_write_that_fails_leaves_the_message_at_the_relay() {
     let (_node, shell) = Shell::at_new_node(&[]).await;
     shell.send_to_bob("kept").await;

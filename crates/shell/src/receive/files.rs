@@ -14,14 +14,8 @@ use crate::folder::Kept;
 use crate::output::{GONE, describe};
 use crate::partial::remove;
 use crate::status::note;
-use waystation_client::Observer;
-use waystation_client::assembly::{Incomplete, Message};
-use waystation_client::error::TransferError;
-use waystation_client::inbox::Event;
-use waystation_client::transfers::Transfers;
-use waystation_crypto::identity::ClientId;
-use waystation_domain::mailbox::BlobId;
-use waystation_wire::blob::Chunk;
+use waystation_client::advanced::{BlobId, Chunk, Event, Incomplete};
+use waystation_client::{ClientId, Error, Message, Observer};
 
 impl Receiver {
     /// Decides what becomes of an attachment.
@@ -40,7 +34,7 @@ impl Receiver {
         } else {
             self.status.clear();
             self.downloads.add(message.clone(), Stage::Left);
-            self.blocking(move |output| output.write(&message)).await.context(UNWRITTEN)?;
+            self.blocking(move |output| output.write(&[(message, None)]).1).await.context(UNWRITTEN)?;
             let advice = "fetch them with --output DIRECTORY, or decline them with --discard attachments";
             self.leave_behind(format!("attachments stay at the relay: {advice}"));
         }
@@ -51,14 +45,16 @@ impl Receiver {
     /// could not tell where the next message begins. The last chunk is therefore fetched first: if an upload has
     /// changed nodes, either of them may be down.
     async fn pipe(&mut self, message: Message) -> anyhow::Result<()> {
-        let Some(pointer) = &message.pointer else { return Ok(()) };
-        let (transfers, mut has_begun, what) = (Transfers::new(self.inbox.dialer()), false, describe(&message));
+        let Some(pointer) = &message.attachment else { return Ok(()) };
+        let (mut has_begun, what) = (false, describe(&message));
         note(&format!("Fetching {what}"));
         let copy = async {
             let last = pointer.chunks() - 1;
-            let download =
-                |chunks| transfers.download(message.from, pointer, chunks, [Duration::ZERO, STREAM_PATIENCE]);
-            let (end, mut rest) = (download(last..last + 1).next().await?, download(0..last));
+            let download = |chunks| {
+                let download = self.client.download(&message).context("the message has no attachment")?;
+                anyhow::Ok(download.chunks(chunks).patience(Duration::ZERO, STREAM_PATIENCE))
+            };
+            let (end, mut rest) = (download(last..last + 1)?.next().await?, download(0..last)?);
             while let Some(data) = rest.next().await? {
                 has_begun = true;
                 self.blocking(move |output| output.stdout.write_part(&data)).await?;
@@ -67,7 +63,6 @@ impl Receiver {
             self.blocking(|output| output.stdout.write(&end.unwrap_or_default())).await
         };
         let copied = within_grace(&self.stop, copy).await.flatten();
-        transfers.close().await;
         match copied {
             Ok(()) => self.acknowledge(message),
             Err(error) if has_begun => {
@@ -89,7 +84,7 @@ impl Receiver {
             return self.give_up(message).await;
         }
         self.leave_file(format!("{} stays at the relay: {error:#}", describe(&message)));
-        let is_retried = self.follows && error.downcast_ref().is_some_and(TransferError::is_outage);
+        let is_retried = self.follows && error.downcast_ref().is_some_and(Error::is_outage);
         self.downloads.add(message, if is_retried { Stage::Postponed } else { Stage::Left });
         Ok(())
     }
@@ -105,11 +100,11 @@ impl Receiver {
 
     pub(super) async fn take_report(&mut self, report: Option<Report>) -> anyhow::Result<()> {
         match report {
-            Some(Report::Fetched(message, _locked)) => self.write(message).await?,
+            Some(Report::Fetched(message, _locked)) => self.write(vec![message]).await?,
             Some(Report::Due(message)) => self.take_attachment(message).await?,
             Some(Report::Released(message)) => {
-                self.unconfirmed.push(message.clone());
-                self.inbox.acknowledge(message);
+                self.inbox.acknowledge_released(&message);
+                self.unconfirmed.push(message);
             }
             Some(Report::Gone(message)) => self.give_up(message).await?,
             Some(Report::Delayed(reason)) => self.status.warn(&reason),
@@ -131,11 +126,11 @@ impl Receiver {
 
     /// Deals with the attachments that could not be released. A folder remembers what it has saved, so the next run can
     /// release those. Any other output would get them twice, so they are acknowledged and left to expire.
-    pub(super) async fn close_downloads(&mut self) {
-        for message in self.downloads.close().await {
+    pub(super) fn close_downloads(&mut self) {
+        for message in self.downloads.close() {
             match self.output.folder {
                 Some(_) => self.leave_behind("the relay keeps some handled attachments until the next run".to_owned()),
-                None => self.inbox.acknowledge(message),
+                None => self.inbox.acknowledge_released(&message),
             }
         }
     }
@@ -151,10 +146,10 @@ impl Receiver {
                 self.inbox.delete(blob);
             }
             Some(Kept::Whole(path)) => {
-                let message = Message::new(blob, from, chunk);
-                let copy = message.clone();
+                let message = Message::from_chunk(blob, from, chunk);
+                let line = self.output.path_line(&message, size, &path);
                 self.status.clear();
-                self.blocking(move |output| output.print_path(&copy, size, &path)).await.context(UNWRITTEN)?;
+                self.blocking(move |output| output.stdout.write(&line)).await.context(UNWRITTEN)?;
                 self.acknowledge(message);
             }
         }
@@ -191,7 +186,11 @@ impl Receiver {
             return Ok(on_disk.iter().try_for_each(|(_, path)| remove(path))?);
         }
         let [received, total] = [received, total].map(|bytes| DecimalBytes(bytes as u64));
-        let others = if all.len() > 1 { format!(", and so are {} more", all.len() - 1) } else { String::new() };
+        let others = match all.len() - 1 {
+            0 => String::new(),
+            1 => ", and so is 1 more".to_owned(),
+            more => format!(", and so are {more} more"),
+        };
         self.leave_behind(format!(
             "a file from {from} is incomplete ({received} of {total}){others}. Wait for the rest with --follow, or \
              delete it with --discard incomplete"

@@ -61,6 +61,9 @@ pub struct Terms {
     /// Identifies the store that takes this connection's blobs. A node of 0.5.0 does not name it.
     #[serde(skip)]
     pub store_id: Option<String>,
+    /// The time by the node's clock, in milliseconds since 1970.
+    #[serde(skip)]
+    pub server_time_ms: Option<u64>,
     /// The largest contents of one frame.
     pub blob_bytes: Option<usize>,
     /// The largest file that may be attached. It is zero if the operator has turned uploads off.
@@ -121,6 +124,7 @@ enum Payload {
     HandshakeAck {
         features: Vec<String>,
         store_id: Option<String>,
+        server_time_ms: Option<u64>,
         limits: Option<Terms>,
     },
     Challenge {
@@ -164,8 +168,8 @@ impl Reply {
         };
         let shown = |reason: Option<String>| excerpt(reason.as_deref().unwrap_or("unknown"));
         Ok(match payload {
-            Payload::HandshakeAck { features, store_id, limits } => {
-                Self::Welcome(Terms { features, store_id, ..limits.unwrap_or_default() })
+            Payload::HandshakeAck { features, store_id, server_time_ms, limits } => {
+                Self::Welcome(Terms { features, store_id, server_time_ms, ..limits.unwrap_or_default() })
             }
             Payload::Challenge { challenge } => {
                 // The response to a challenge of another length could pass for a signed nonce and time.

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::error::Error;
 use waystation_domain::mailbox::BLOB_OVERHEAD_BYTES;
 use waystation_platform::backoff::Backoff;
 use waystation_wire::blob::{OVERHEAD_BYTES, PREFIX_BYTES, SHARED_OVERHEAD_BYTES};
@@ -19,11 +20,7 @@ use waystation_wire::vauchi::reply::Terms;
 
 /// The largest chunk. At this size, the 25 MB that a sender may store by default need less than the default burst of 60
 /// messages.
-const MAX_CHUNK_BYTES: usize = 512 * 1024;
-
-/// No further frame is sent while this many bytes, or this many blobs, are unanswered.
-const WINDOW_BYTES: usize = 4 * MAX_CHUNK_BYTES;
-pub(super) const WINDOW_BLOBS: usize = 128;
+pub(super) const MAX_CHUNK_BYTES: usize = 512 * 1024;
 
 /// The room in a frame for a message id that is longer than the UUID which the node assumes, and for a lifetime.
 const SPARE_BYTES: usize = 128;
@@ -39,7 +36,7 @@ const LONGEST_BACKOFF: Duration = Duration::from_secs(15);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Cut {
     pub(super) chunk_bytes: usize,
-    copies_per_frame: usize,
+    pub(super) copies_per_frame: usize,
 }
 
 impl Cut {
@@ -102,12 +99,16 @@ struct Transfer {
     /// Whether the next frame has to ask for room.
     must_ask: bool,
     backoff: Backoff,
-    failure: Option<String>,
+    failure: Option<Error>,
 }
 
 impl Transfer {
     fn is_stored(&self) -> bool {
         self.missing.is_empty() && self.in_flight == 0
+    }
+
+    fn is_over(&self) -> bool {
+        self.is_stored() || self.failure.is_some()
     }
 
     /// Returns the next chunk, if one may be sent. After a refusal, a single chunk probes for room.
@@ -150,20 +151,20 @@ impl Upload {
         Self { transfers: (0..recipients).map(transfer).collect(), in_flight: VecDeque::new(), bytes, store: 0 }
     }
 
-    /// Returns the frame to send now, if the window has room, and counts it as in flight. The chunk with the lowest
-    /// offset goes first, so that recipients who have fallen behind catch up and share frames again.
-    pub(super) fn next_frame(&mut self, cut: Cut, now: Instant) -> Option<Frame> {
-        let in_flight = |size: fn(&Frame) -> usize| self.in_flight.iter().map(size).sum::<usize>();
-        let bytes = in_flight(|frame| if frame.is_query { 0 } else { frame.range.len() });
-        if bytes >= WINDOW_BYTES || in_flight(|f| f.recipients.len()) >= WINDOW_BLOBS {
-            return None;
-        }
-        let next = |transfer: &Transfer| Some((transfer.next_chunk(cut, now)?, transfer.must_ask));
-        let wanted = self.transfers.iter().filter_map(next).min_by_key(|(range, _)| range.start)?;
+    /// Returns the frame to send now, and counts it as in flight. The chunk with the lowest offset goes first, so that
+    /// recipients who have fallen behind catch up and share frames again. `admits` says whether it is a recipient's
+    /// turn for a frame, which either has the whole message or not.
+    pub(super) fn next_frame(&mut self, cut: Cut, now: Instant, admits: impl Fn(usize, bool) -> bool) -> Option<Frame> {
+        let next = |recipient: usize, transfer: &Transfer| {
+            let range = transfer.next_chunk(cut, now)?;
+            admits(recipient, range.len() == self.bytes && !transfer.must_ask).then_some((range, transfer.must_ask))
+        };
+        let chunks = self.transfers.iter().enumerate().filter_map(|(recipient, transfer)| next(recipient, transfer));
+        let wanted = chunks.min_by_key(|(range, _)| range.start)?;
         let ((range, is_query), mut recipients) = (wanted.clone(), VecDeque::new());
         let copies = if is_query { 1 } else { cut.copies_per_frame };
         for (recipient, transfer) in self.transfers.iter_mut().enumerate() {
-            if recipients.len() < copies && next(transfer).as_ref() == Some(&wanted) {
+            if recipients.len() < copies && next(recipient, transfer).as_ref() == Some(&wanted) {
                 let rest = transfer.missing.pop_front().map(|first| range.end..first.end);
                 rest.into_iter().filter(|rest| !rest.is_empty()).for_each(|rest| transfer.missing.push_front(rest));
                 transfer.in_flight += 1;
@@ -213,10 +214,17 @@ impl Upload {
         self.transfers[recipient].must_ask = true;
     }
 
-    /// Takes back all unanswered frames, after the connection has ended.
-    pub(super) fn disconnected(&mut self) {
-        while let Some((recipient, range)) = self.take_oldest_copy() {
+    /// Takes back the oldest unanswered copy, which was not stored through no fault of its own.
+    pub(super) fn put_back_oldest(&mut self) {
+        if let Some((recipient, range)) = self.take_oldest_copy() {
             self.transfers[recipient].put_back(range);
+        }
+    }
+
+    /// Takes back the latest frame, which could not be made.
+    pub(super) fn put_back_newest(&mut self) {
+        if let Some(Frame { range, recipients, .. }) = self.in_flight.pop_back() {
+            recipients.into_iter().for_each(|recipient| self.transfers[recipient].put_back(range.clone()));
         }
     }
 
@@ -224,7 +232,7 @@ impl Upload {
     /// Returns whether that undoes any progress. No frame may be unanswered.
     pub(super) fn move_to(&mut self, store: usize) -> bool {
         let (left, mut is_setback) = (std::mem::replace(&mut self.store, store), false);
-        for transfer in self.transfers.iter_mut().filter(|it| it.failure.is_none() && !it.is_stored()) {
+        for transfer in self.transfers.iter_mut().filter(|it| left != store && !it.is_over()) {
             transfer.elsewhere.insert(left, (std::mem::take(&mut transfer.missing), transfer.stored_bytes));
             let (missing, stored_bytes) =
                 transfer.elsewhere.remove(&store).unwrap_or_else(|| (std::iter::once(0..self.bytes).collect(), 0));
@@ -235,21 +243,38 @@ impl Upload {
     }
 
     /// Gives up on one recipient, unless its message is stored or has failed already.
-    pub(super) fn fail(&mut self, recipient: usize, cause: &str) {
+    pub(super) fn fail(&mut self, recipient: usize, cause: &Error) {
         let transfer = &mut self.transfers[recipient];
         if !transfer.is_stored() {
-            transfer.failure.get_or_insert_with(|| cause.to_owned());
+            transfer.failure.get_or_insert_with(|| cause.clone());
         }
     }
 
     /// Gives up on all recipients whose message is not stored.
-    pub(super) fn fail_all(&mut self, cause: &str) {
+    pub(super) fn fail_all(&mut self, cause: &Error) {
         (0..self.transfers.len()).for_each(|recipient| self.fail(recipient, cause));
     }
 
     /// Whether the message is stored or has failed for every recipient.
     pub(super) fn is_over(&self) -> bool {
-        self.transfers.iter().all(|transfer| transfer.is_stored() || transfer.failure.is_some())
+        self.transfers.iter().all(Transfer::is_over)
+    }
+
+    pub(super) fn is_over_for(&self, recipient: usize) -> bool {
+        self.transfers[recipient].is_over()
+    }
+
+    /// Whether no copy for this recipient is in flight.
+    pub(super) fn is_answered(&self, recipient: usize) -> bool {
+        self.transfers[recipient].in_flight == 0
+    }
+
+    pub(super) fn has_unsent(&self) -> bool {
+        self.transfers.iter().any(|transfer| transfer.failure.is_none() && !transfer.missing.is_empty())
+    }
+
+    pub(super) fn unanswered_bytes(&self) -> usize {
+        self.in_flight.iter().filter(|frame| !frame.is_query).map(|frame| frame.range.len()).sum()
     }
 
     /// Returns the next time after `now` at which a refused recipient may be tried again.
@@ -264,9 +289,9 @@ impl Upload {
     }
 
     /// Returns the cause if the message has failed for this recipient.
-    pub(super) fn failure(&self, recipient: usize) -> Option<&str> {
+    pub(super) fn failure(&self, recipient: usize) -> Option<&Error> {
         let transfer = &self.transfers[recipient];
-        transfer.failure.as_deref().filter(|_| !transfer.is_stored())
+        transfer.failure.as_ref().filter(|_| !transfer.is_stored())
     }
 
     /// Whether this recipient's mailbox may hold chunks of a message that will never be complete.
@@ -293,20 +318,15 @@ mod tests {
     const PAIRS: Cut = Cut { chunk_bytes: 10, copies_per_frame: 2 };
 
     fn frames(upload: &mut Upload, cut: Cut, now: Instant) -> Vec<(Range<usize>, Vec<usize>)> {
-        std::iter::from_fn(|| upload.next_frame(cut, now)).map(|frame| (frame.range, frame.recipients.into())).collect()
+        std::iter::from_fn(|| upload.next_frame(cut, now, |_, _| true))
+            .map(|frame| (frame.range, frame.recipients.into()))
+            .collect()
     }
 
     #[test]
     fn recipients_share_frames_as_far_as_a_frame_has_room() {
         let sent = frames(&mut Upload::new(15, 3), PAIRS, Instant::now());
         assert_eq!(sent, [(0..10, vec![0, 1]), (0..10, vec![2]), (10..15, vec![0, 1]), (10..15, vec![2])]);
-    }
-
-    #[test]
-    fn the_window_limits_both_bytes_and_blobs() {
-        let large = Cut { chunk_bytes: MAX_CHUNK_BYTES, copies_per_frame: 1 };
-        assert_eq!(frames(&mut Upload::new(20_000_000, 1), large, Instant::now()).len(), 4);
-        assert_eq!(frames(&mut Upload::new(1, 1000), PAIRS, Instant::now()).len(), WINDOW_BLOBS / 2);
     }
 
     #[test]
@@ -321,8 +341,8 @@ mod tests {
         let later = upload.next_retry(now).unwrap();
         assert_eq!(frames(&mut upload, PAIRS, later), [(0..10, vec![0])]);
         assert_eq!(upload.refused(None, later), Some((0, FIRST_BACKOFF)));
-        upload.fail_all("full");
-        assert_eq!([upload.failure(0), upload.failure(1)], [Some("full"), None]);
+        upload.fail_all(&Error::Expired);
+        assert!(matches!([upload.failure(0), upload.failure(1)], [Some(Error::Expired), None]));
         assert_eq!([upload.needs_withdrawal(0), upload.needs_withdrawal(1)], [true, false]);
     }
 
@@ -345,7 +365,9 @@ mod tests {
                     2 => drop(upload.refused(None, now)),
                     3 => {
                         store = chunk_bytes % 2;
-                        upload.disconnected();
+                        while upload.oldest_frame().is_some() {
+                            upload.put_back_oldest();
+                        }
                         upload.move_to(store);
                     }
                     4 => upload.refused(None, now).into_iter().for_each(|(to, _)| upload.ask_first(to)),
