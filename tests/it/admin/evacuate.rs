@@ -3,10 +3,12 @@
 use waystation::admin::proto::{DrainRequest, OffloadNowRequest};
 
 use crate::support::admin::{LONG_DRAIN, admin, printed, run};
+use crate::support::cluster::{heal, split};
 use crate::support::federation::{federated_clusters, federated_clusters_with, other_cluster};
 use crate::support::mailbox::device_message;
 use crate::support::metrics::metric_is;
 use crate::support::offload::{BODY, STORAGE, ZERO_THRESHOLD, acknowledge, blobs, fill, read};
+use crate::support::regions::Regions;
 use crate::support::{TestMailbox, TestNode, get, id, in_time, until};
 
 const EVACUATE: DrainRequest = DrainRequest { evacuate: true, ..LONG_DRAIN };
@@ -128,4 +130,19 @@ async fn a_dry_run_of_an_offload_reports_the_blobs_that_would_move() {
     let alone = TestNode::start(&[]).await;
     let refused = run(alone.node().admin, &["offload"]).await;
     assert!(String::from_utf8_lossy(&refused.stderr).contains("RELAY_FEDERATION_ENABLED"));
+}
+
+/// The other node would take it for lost when it returns with an empty disk.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_is_cut_off_from_its_cluster_does_not_close_its_region() {
+    const COMMAND: [&str; 4] = ["drain", "--evacuate", "--stay", "--watch"];
+    let regions = Regions::start(&[2, 1], &[]).await;
+    let (nodes, leaving) = (&regions[0], regions[0][1].node());
+    fill(&nodes[1], 0, 2).await;
+    split(nodes).await;
+    until("the other node is missed", || !leaving.cluster.roll.now().absent.is_empty()).await;
+    assert_eq!(run(leaving.admin, &COMMAND).await.status.code(), Some(1));
+    heal(nodes).await;
+    printed(leaving.admin, &COMMAND).await;
+    assert_eq!((blobs(&nodes[0]), blobs(&regions[1][0])), (2, 0));
 }

@@ -278,6 +278,58 @@ async fn a_restore_that_lacks_moved_blobs_is_a_loss_and_the_manual_gets_them_bac
 }
 
 #[tokio::test]
+async fn a_restore_is_a_loss_although_the_disk_has_died_just_after_the_move() {
+    let ([mut full, mut roomy], folder) = (Machine::cluster().await, tempfile::tempdir().unwrap());
+    let archive = folder.path().join("early.tar");
+    fs::write(&archive, run(roomy.admin, &["backup", "-"]).await.stdout).unwrap();
+    full.end(Process::sigterm).await;
+    full.start_with(CURRENT, &[STORAGE, THRESHOLD]).await;
+    full.has_judged(&roomy).await;
+    let mut sender = TestMailbox::plain(full.public(), &id('a')).await;
+    for number in 0..=BLOBS_KEPT {
+        sender.store(&number.to_string(), &id('b'), &[0; BODY]).await;
+    }
+    metric_is(full.public(), "waystation_offload_blobs_rebalanced_total", |moved| moved > 0.0).await;
+    roomy.end(Process::sigkill).await;
+    roomy.wipe();
+    let mut restore = std::process::Command::new(CURRENT);
+    let restored = restore.env_clear().env("RELAY_DATA_DIR", roomy.path("")).arg("restore").arg(archive).output();
+    assert!(restored.unwrap().status.success());
+    roomy.start().await;
+    full.losses_are(&[("data_lost", "node-1")]).await;
+}
+
+#[tokio::test]
+async fn an_empty_store_confirms_no_erasure_for_a_volume_that_may_return() {
+    let [other, mut node] = Machine::cluster().await;
+    let user = id('b');
+    let commands =
+        [&["erase", &user, "--ignore-not-found"][..], &["purge", "--routing-id", &user, "--ignore-not-found"]];
+    node.store_blob("m").await;
+    node.end(Process::sigkill).await;
+    let volume = tempfile::tempdir().unwrap();
+    fs::rename(node.path(""), volume.path()).unwrap();
+    node.start().await;
+    for at in [&other, &node] {
+        at.losses_are(&[("data_lost", "node-1")]).await;
+        for command in commands {
+            let output = run(at.admin, command).await;
+            let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+            assert!(output.status.code() == Some(1) && text.contains("node-1"), "{text}");
+        }
+    }
+
+    printed(node.admin, &["drain", "--evacuate", "--stay", "--watch"]).await;
+    other.ledger_has(" empty ").await;
+    node.end(Process::sigkill).await;
+    node.wipe();
+    fs::rename(volume.path(), node.path("")).unwrap();
+    node.start().await;
+    until_async("the erasure is confirmed", async || run(other.admin, commands[0]).await.status.success()).await;
+    metric_is(node.public(), "waystation_mailbox_blobs", |blobs| blobs == 0.0).await;
+}
+
+#[tokio::test]
 async fn a_loss_that_is_a_day_old_is_still_a_problem() {
     let [mut node] = Machine::cluster().await;
     let loss = [("data_lost", "node-0")];

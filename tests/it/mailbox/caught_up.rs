@@ -2,6 +2,7 @@
 //! was read.
 
 use futures::FutureExt;
+use futures::future::join_all;
 use serde_json::json;
 use waystation::admin::proto::DrainRequest;
 use waystation::cluster::proto::frame::Body;
@@ -9,7 +10,7 @@ use waystation::cluster::proto::frame::Body;
 use crate::support::admin::{LONG_DRAIN, admin, printed};
 use crate::support::application::{Application, handshake};
 use crate::support::backends::{apply, is_store_shared, on_both_backends};
-use crate::support::cluster::{heal, kill, split};
+use crate::support::cluster::{all_settle, heal, kill, split};
 use crate::support::federation::{federated_clusters_by_proxy, is_federated};
 use crate::support::intercept::Verdict;
 use crate::support::mailbox::{proof, proven_id, store_backlog};
@@ -187,4 +188,34 @@ async fn a_client_that_may_only_send_is_told_so() {
     let node = TestNode::start(&[("RELAY_REQUIRE_PROOF", "true")]).await;
     let mut client = Application::open(node.public, handshake(&id('a'))).await;
     assert_eq!(client.backlog().await, (vec![], "not_owner".to_owned()));
+}
+
+#[tokio::test]
+async fn a_backlog_is_not_complete_without_a_blob_whose_entry_in_the_index_is_lost() {
+    let nodes = TestNode::cluster(3, &[]).await;
+    all_settle(&nodes).await;
+    becomes_complete(&nodes[1], 0).await;
+    // Nothing tells the other nodes that they no longer hear the holder.
+    for node in &nodes[1..] {
+        let (services, holder) = (&node.node().cluster.services, nodes[0].node().cluster.me.clone());
+        intercept::frames(node, &services.cluster, move |from, body| match body {
+            Body::IndexUpdate(_) if *from == holder => Verdict::Lose,
+            _ => Verdict::Pass,
+        });
+        intercept::mailbox_frames(node, |_, body| match body {
+            Body::MailWaiting(_) => Verdict::Lose,
+            _ => Verdict::Pass,
+        });
+    }
+    // Among this many mailboxes, each node owns some in the index.
+    let recipients = Vec::from_iter("0123456789bcdef".chars().map(id));
+    let mut sender = TestMailbox::plain(nodes[0].public, &id('a')).await;
+    for recipient in &recipients {
+        sender.store(recipient, recipient, b"x").await;
+    }
+    let visit =
+        async |recipient: &String| Application::open(nodes[1].public, handshake(recipient)).await.backlog().await;
+    for (blobs, verdict) in join_all(recipients.iter().map(visit)).await {
+        assert!(blobs.len() == 1 || verdict == "unavailable", "{blobs:?}, {verdict}");
+    }
 }

@@ -145,6 +145,16 @@ fn a_restore_is_a_loss_until_it_is_dismissed_if_blobs_have_moved_to_the_node_sin
 }
 
 #[test]
+fn the_source_of_a_move_knows_of_an_arrival_that_the_target_has_never_stated() {
+    let statement = Statement { restored_arrivals: Some(FIRST), ..Statement::new(30, Origin::Restored, 0) };
+    let mut observer = Observer::of(&[empty(FIRST)]);
+    observer.ledger.add_arrival(node(), FIRST, Millis(FIRST + 1));
+    observer.sees(empty(FIRST));
+    observer.sees(LiveRun { report: StoreReport::Stated(statement), ..empty(30) });
+    assert!(observer.has_loss());
+}
+
+#[test]
 fn a_node_that_has_left_nothing_behind_may_come_back_empty() {
     let mut observer = Observer::of(&[empty(FIRST)]);
     let mut down = observer.clone();
