@@ -12,12 +12,13 @@ use serde_json::json;
 
 use super::{Failure, block_on};
 use waystation_config::{Config, Service, Sources, TokenSettings};
-use waystation_domain::text::excerpt;
+use waystation_domain::text::{counted, excerpt};
 use waystation_edge::auth;
-use waystation_edge::auth::policy::SERVICES_CLAIM;
+use waystation_edge::auth::policy::{LIMITS_CLAIM, SERVICES_CLAIM};
 use waystation_observe::refusals::Refusal;
 use waystation_platform::time;
 use waystation_security::subject::MAX_SUBJECT_BYTES;
+use waystation_security::subject_limits::SubjectLimits;
 use waystation_shell::values::{MAX_INPUT_BYTES, as_pasted, ttl};
 
 /// The arguments of `waystation token`.
@@ -35,6 +36,11 @@ pub(super) struct TokenArgs {
     /// Make the token good only for these services: any of vault, mailbox, p2p and turn, with commas between
     #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = service)]
     services: Vec<&'static str>,
+    /// Give the user limits of its own, such as connections=5,storage_bytes=1GB. The names are requests_per_minute,
+    /// messages_per_minute, connections, storage_bytes, turn_allocations and turn_bytes_per_second. An HTTP post counts
+    /// as a request and as a message
+    #[arg(long, value_name = "LIST")]
+    limits: Option<SubjectLimits>,
     /// Read the settings from this TOML file [env: RELAY_CONFIG]
     #[arg(long, value_name = "FILE", global = true)]
     config: Option<PathBuf>,
@@ -70,6 +76,9 @@ impl TokenArgs {
         if !self.services.is_empty() {
             claims[SERVICES_CLAIM] = self.services.into();
         }
+        if let Some(limits) = self.limits {
+            claims[LIMITS_CLAIM] = limits.members().collect();
+        }
         let token = EncodingKey::from_secret(secret.expose())
             .and_then(|key| jsonwebtoken::encode(&Header::default(), &claims, &key))
             .context("cannot sign the token")?;
@@ -89,11 +98,15 @@ fn check(sources: &Sources) -> Result<(), Failure> {
         Ok(verified) => {
             let left = verified.expires.since(time::now()).as_secs();
             say!(
-                "admitted: the subject is \"{}\", and the token expires in {left} seconds",
-                excerpt(&verified.subject)
+                "admitted: the subject is \"{}\", and the token expires in {}",
+                excerpt(&verified.subject),
+                counted(left, "seconds")
             );
             if let Some(services) = verified.services {
                 say!("{SERVICES_CLAIM} makes it good only for these services: [{services}]");
+            }
+            if !verified.limits.is_empty() {
+                say!("{LIMITS_CLAIM} gives the subject these limits: {}", verified.limits);
             }
             Ok(())
         }

@@ -160,7 +160,8 @@ impl<C: Carrier> Application<C> {
     pub async fn expect_refusal(&mut self, id: &str, reason: &str) -> Value {
         let payload = self.expect("Acknowledgment").await.payload;
         assert_eq!([&payload["message_id"], &payload["status"], &payload["reason"]], [id, "Failed", reason]);
-        assert_eq!(payload["retry_after_ms"].is_u64(), matches!(reason, "rate_limited" | "unavailable"), "{payload}");
+        let may_pass = matches!(reason, "rate_limited" | "unavailable" | "subject_quota");
+        assert_eq!(payload["retry_after_ms"].is_u64(), may_pass, "{payload}");
         payload
     }
 

@@ -316,7 +316,7 @@ impl Socket {
             self.rate = self.edge.message_rate();
             self.limiter = self.rate.map(ConnectionLimiter::new);
         }
-        if self.limiter.as_ref().is_some_and(|limiter| !limiter.check()) {
+        if self.limiter.as_ref().is_some_and(|limiter| !limiter.check()) && !self.protocol.take_extra_message() {
             self.cause = Some(Closed::RateLimit);
             self.begin_close(1008, "rate limit", Phase::Closing, now)?;
             return Ok(false);

@@ -108,7 +108,7 @@ impl AccessControl {
         let metrics = &self.context.metrics.mailbox;
         metrics.sessions_opened.inc();
         metrics.sessions.inc();
-        let limits = self.context.client_limits(session.channel.is_sealed());
+        let limits = self.context.client_limits(session.channel.is_sealed(), session.who.subject.as_ref());
         if session.send(handshake_ack(&session, limits, &self.context.store_id)) {
             metrics.sent.inc();
         }

@@ -25,6 +25,7 @@ use waystation_runtime::alarm::Alarm;
 use waystation_runtime::budget::Budget;
 use waystation_runtime::supervisor::Supervisor;
 use waystation_runtime::throttle::Throttle;
+use waystation_security::subject::Subject;
 use waystation_store::{MAX_BODY_BYTES, Moment, StoreError};
 use waystation_wire::vauchi::extensions;
 
@@ -71,6 +72,13 @@ pub struct Terms {
     pub attachment_ttl: Option<Duration>,
     pub is_fair: bool,
     pub rebalances: bool,
+}
+
+impl Terms {
+    /// Returns the storage quota of a sender. That of its token replaces the setting, and without a token it has none.
+    pub fn quota_of(&self, subject: Option<&Subject>) -> Option<u64> {
+        subject?.storage_bytes().or(self.subject_bytes)
+    }
 }
 
 impl From<&Config> for Terms {
@@ -149,15 +157,15 @@ impl Context {
 
     /// Returns the limits to report to a client in `HandshakeAck`. A connection with `noise` has a smaller maximum
     /// frame.
-    pub fn client_limits(&self, noise: bool) -> extensions::Limits {
-        let Terms { quota, rate, attachment_bytes, subject_bytes, is_fair, .. } = **self.terms.load();
+    pub fn client_limits(&self, noise: bool, subject: Option<&Subject>) -> extensions::Limits {
+        let terms @ Terms { quota, rate, attachment_bytes, is_fair, .. } = **self.terms.load();
         let configured = self.limits.max_message_size;
         let frame_bytes = if noise { configured.min(MAX_FRAME_BYTES) } else { configured };
         let room = if is_fair { fair_share::ceiling(quota.total_bytes, u64::MAX) } else { quota.total_bytes };
         extensions::Limits {
             frame_bytes: frame_bytes as u64,
             blob_bytes: frame_bytes.saturating_sub(ENVELOPE_BYTES).min(MAX_BODY_BYTES) as u64,
-            messages_per_minute: rate.get().into(),
+            messages_per_minute: subject.and_then(Subject::message_rate).unwrap_or(rate).get().into(),
             mailbox_blobs: quota.blobs,
             mailbox_bytes: quota.bytes,
             sender_blobs: quota.sender_blobs,
@@ -165,7 +173,7 @@ impl Context {
             idle_timeout_ms: u64::try_from(self.limits.idle_timeout.as_millis()).unwrap_or(u64::MAX),
             blob_ttl_secs: self.config.ttl.as_secs(),
             // A sender had better learn at once of a file that can never fit, than fill the store with a part of it.
-            attachment_bytes: attachment_bytes.min(room).min(subject_bytes.unwrap_or(u64::MAX)),
+            attachment_bytes: attachment_bytes.min(room).min(terms.quota_of(subject).unwrap_or(u64::MAX)),
         }
     }
 

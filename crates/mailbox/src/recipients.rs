@@ -49,6 +49,13 @@ impl Recipients {
         Arc::new(Self { context, access, records, state: Mutex::default() })
     }
 
+    /// Whether `id` is a key that is blocked without an end. A routing token is never gone, because the operator can
+    /// give it to a new key, along with its mail.
+    pub fn is_gone(&self, id: &str) -> bool {
+        let blocks = self.context.cluster.blocklist();
+        !blocks.is_empty() && <[u8; 32]>::from_hex(id).is_ok_and(|key| blocks.has_key_for_good(&key))
+    }
+
     /// Starts to bind the mailbox of the key `id`, unless that is known to be done. The work goes on in the background,
     /// so that the members of a new group are bound side by side.
     pub fn bind(self: &Arc<Self>, id: &str, mailbox: MailboxKey) -> Option<Binding> {

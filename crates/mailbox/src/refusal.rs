@@ -92,6 +92,8 @@ refusals! {
         /// The store is nearly full, and this sender already uses more space than is left.
         FairShare = "fair_share", "RELAY_FAIR_SHARING", "RELAY_MAX_STORAGE_BYTES";
         SubjectQuota = "subject_quota", "RELAY_SUBJECT_MAX_STORAGE_BYTES";
+        /// The operator has blocked the recipient's key without an end.
+        RecipientGone = "recipient_gone";
         DiskFull = "disk_full";
         StoreFailed = "store";
         Overloaded = "overloaded";
@@ -186,7 +188,9 @@ impl From<BlobRefusal> for Reason {
             Why::Unproven => Self::NotOwner,
             Why::TooManyDevices => Self::TooManyDevices,
             Why::MailboxFull => Self::MailboxFull,
-            Why::SenderShare | Why::SubjectQuota => Self::SenderShare,
+            Why::SenderShare => Self::SenderShare,
+            Why::SubjectQuota => Self::SubjectQuota,
+            Why::RecipientGone => Self::RecipientGone,
             Why::StoreFull | Why::FairShare | Why::DiskFull => Self::NodeFull,
             Why::StoreFailed | Why::AccessUnknown | Why::PurgeNotKept | Why::Draining => Self::Unavailable,
             Why::NoiseRequired => Self::NoiseRequired,

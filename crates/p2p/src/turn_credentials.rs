@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use libp2p::{Stream, StreamProtocol};
 
-use waystation_config::{Config, Secret};
+use waystation_config::{Config, Secret, Service};
 use waystation_domain::clock::Millis;
 use waystation_observe::metrics::Metrics;
 use waystation_observe::refusals;
@@ -20,7 +20,7 @@ use waystation_security::turn_password::turn_password;
 use waystation_wire::p2p::turn_credentials::{MAX_REQUEST_BYTES, Request, Response};
 
 use super::framing;
-use super::rate_limiter::{ONE, Payer, RateLimiter, hex_of};
+use super::rate_limiter::{ONE, Payer, RateLimiter};
 use super::refusal::StreamRefusal;
 use super::streams::Connection;
 
@@ -80,7 +80,10 @@ impl TurnCredentials {
     /// no server get no answer: the protocol has no error response.
     pub async fn handle(self: Arc<Self>, connection: Arc<Connection>, mut stream: Stream) -> Result<(), StreamRefusal> {
         let metrics = &self.metrics;
-        let user = connection.subject().map_or_else(|| connection.peer.to_base58(), hex_of);
+        let user = match connection.subject().and(connection.admission(Service::P2p).ok()) {
+            Some(admitted) => admitted.limits[Service::Turn as usize].turn_user(admitted.subject),
+            None => connection.peer.to_base58(),
+        };
         // Malformed requests count against the rate limit too.
         let rate = self.rates.charge(Payer::from(&*connection), ONE);
         framing::read_request(&mut stream, MAX_REQUEST_BYTES, REQUEST_TIMEOUT, Request::read).await?;

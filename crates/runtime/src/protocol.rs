@@ -116,6 +116,12 @@ pub trait Protocol: Send {
         configured
     }
 
+    /// Asks for one message beyond the rate that the operator allows each connection. If this returns false, the
+    /// connection is closed with code 1008.
+    fn take_extra_message(&mut self) -> bool {
+        false
+    }
+
     /// Whether the connection is in use even if no messages are exchanged. An idle connection that is not in use is
     /// closed.
     fn in_use(&self) -> bool;

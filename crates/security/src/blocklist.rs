@@ -54,7 +54,8 @@ pub struct Blocklist {
 
 #[derive(Debug, Default)]
 struct Table {
-    ends: HashMap<Target, SystemTime>,
+    /// The end of each block, if it has one.
+    ends: HashMap<Target, Option<SystemTime>>,
     /// The blocked peer id of each key that was blocked under that spelling.
     peer_ids: HashMap<DigestKey, Target>,
     /// The prefix lengths of all networks that were ever blocked. An address is looked up once for each length.
@@ -62,13 +63,13 @@ struct Table {
 }
 
 impl Blocklist {
-    /// Blocks a target until `end`. A time in the past unblocks it.
-    pub fn set(&self, target: Target, end: SystemTime) {
+    /// Blocks a target until `end`, or for good. A time in the past unblocks it.
+    pub fn set(&self, target: Target, end: Option<SystemTime>) {
         let mut table = self.table.write();
         if let Target::Network(network) = target {
             table.prefixes.insert(network.prefix_len());
         }
-        if end > SystemTime::now() {
+        if end.is_none_or(|end| end > SystemTime::now()) {
             table.ends.insert(target, end);
         } else if table.ends.remove(&target).is_some() {
             table.peer_ids.retain(|_, peer_id| *peer_id != target);
@@ -106,6 +107,14 @@ impl Blocklist {
         !self.is_empty() && self.has(DigestKey::of_key(key))
     }
 
+    /// Whether a public key is blocked without an end, so that nobody will fetch its mail.
+    #[must_use]
+    pub fn has_key_for_good(&self, key: &[u8]) -> bool {
+        let (digest, table) = (DigestKey::of_key(key), self.table.read());
+        let is_endless = |target: &Target| table.ends.get(target) == Some(&None);
+        is_endless(&Target::Digest(digest)) || table.peer_ids.get(&digest).is_some_and(is_endless)
+    }
+
     /// Whether an address is blocked.
     #[must_use]
     pub fn has_address(&self, address: IpAddr) -> bool {
@@ -130,6 +139,6 @@ impl Blocklist {
 
 impl Table {
     fn has(&self, target: Target) -> bool {
-        self.ends.get(&target).is_some_and(|end| SystemTime::now() < *end)
+        self.ends.get(&target).is_some_and(|end| end.is_none_or(|end| SystemTime::now() < end))
     }
 }

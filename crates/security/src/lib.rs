@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`admission`], [`limiter`], [`quota`] | limits on connections, on rates, and on what a client holds |
 //! | [`subject`], [`blocklist`], [`address_range`] | the users and networks that are limited or blocked |
+//! | [`subject_limits`] | the limits that a token sets for its user |
 //! | [`address_digests`] | what is stored and shown in place of a client's address |
 //! | [`proxies`], [`proxy_protocol`] | the address of a client behind a proxy |
 //! | [`jwk`], [`jwk_set`], [`signer`] | the public keys that verify tokens, and which key has signed one |
@@ -33,6 +34,7 @@ pub mod seal;
 pub mod server_certificate;
 pub mod signer;
 pub mod subject;
+pub mod subject_limits;
 pub mod tls;
 pub mod turn_password;
 pub mod web_push;

@@ -199,6 +199,27 @@ impl<K: LimitKey, C: Clock> KeyedLimiter<K, C> {
         }
     }
 
+    /// Like [`Self::check_up_to`], but at a rate of the key's own, if it has one. A key keeps one budget, of which a
+    /// request at a lower rate takes a larger part. So nobody gains by changing between rates.
+    ///
+    /// # Errors
+    /// The time until so many pass. None is taken then.
+    pub fn check_at(&self, key: K, wanted: NonZeroU32, own: Option<NonZeroU32>) -> Result<NonZeroU32, RateLimited> {
+        let Some(most) = own else { return self.check_up_to(key, wanted) };
+        let rate = self.rate.load();
+        rate.make_room(&key);
+        // `governor` has one rate for all keys, so this is its algorithm on its table.
+        let (taken, price) = (wanted.min(most), quota(most, rate.time).replenish_interval());
+        let now = Duration::from(rate.limiter.clock().now().duration_since(rate.created));
+        rate.states.measure_and_replace(&key, |full_again| {
+            let full_again = full_again.map_or(now, Duration::from).max(now) + price * taken.get();
+            match full_again.saturating_sub(now + price * most.get()) {
+                Duration::ZERO => Ok((taken, full_again.into())),
+                retry_after => Err(RateLimited { retry_after }),
+            }
+        })
+    }
+
     /// Returns a request that has passed to the budget of `key`.
     pub fn refund(&self, key: K) {
         let rate = self.rate.load();
@@ -351,6 +372,19 @@ mod tests {
         clock.advance(Duration::from_secs(1));
         assert!(limiter.check(key(1)).is_ok());
         assert!(limiter.check(key(1)).is_err());
+    }
+
+    #[test]
+    fn a_key_with_a_rate_of_its_own_still_has_one_budget() {
+        let (limiter, clock) = limiter(60, 10);
+        let take = |own| limiter.check_at(key(1), NonZeroU32::MIN, NonZeroU32::new(own));
+        let spend = |own| (0..10_000).filter(|_| take(own).is_ok()).count();
+        assert_eq!([600, 0, 6].map(spend), [600, 0, 0]);
+        assert_eq!(take(6).unwrap_err().retry_after, Duration::from_secs(10));
+        clock.advance(Duration::from_secs(15));
+        assert_eq!([6, 0, 600].map(spend), [1, 5, 0]);
+        clock.advance(Duration::from_secs(600));
+        assert_eq!(limiter.check_at(key(1), NonZeroU32::MAX, NonZeroU32::new(7)).map(NonZeroU32::get), Ok(7));
     }
 
     #[test]

@@ -90,13 +90,14 @@ impl Server {
             return Err(TurnRefusal::Draining.into());
         }
         let config = self.shared.quota.config.load();
-        let limit = credentials.max_allocations(&config);
+        let own = credentials.limits();
+        let limit = own.turn_allocations().unwrap_or_else(|| credentials.max_allocations(&config));
         // Other nodes are not asked about a user without a limit.
         let Some(at_other_nodes) = (limit == usize::MAX).then_some(0).or_else(|| self.counted(user)) else {
             let is_waiting = self.count(client, user, message.as_bytes(), now);
             return if is_waiting { Ok(None) } else { Err(TurnRefusal::LookUps.into()) };
         };
-        let permit = self.shared.quota.take(user, limit.saturating_sub(at_other_nodes), address)?;
+        let permit = self.shared.quota.take(user, limit.saturating_sub(at_other_nodes), own.turn_rate(), address)?;
         let (relays, reservation) = self.open_relays(user, &request, expires, now, io)?;
         let owner = Arc::new(client);
         for family in Family::ALL {

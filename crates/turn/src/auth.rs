@@ -8,6 +8,7 @@ use waystation_config::{Secret, TurnPassword, TurnServerConfig};
 use waystation_domain::address::AddressKey;
 use waystation_domain::clock::Millis;
 use waystation_security::limiter::DigestKey;
+use waystation_security::subject_limits::SubjectLimits;
 use waystation_security::turn_password::turn_password;
 
 use super::integrity::Key;
@@ -68,8 +69,13 @@ impl Credentials {
         })
     }
 
-    /// The user's quota. Its default is only for the names that the relay issues, peer ids and digests of subjects,
-    /// because a media server may give everybody the same name.
+    /// The limits of the token for which the credentials were issued.
+    pub fn limits(&self) -> SubjectLimits {
+        Username::parse(&self.username).filter(|_| !self.is_fixed).map(|name| name.limits).unwrap_or_default()
+    }
+
+    /// The user's quota by the settings. Its default is only for the names that the relay issues, peer ids and digests
+    /// of subjects, because a media server may give everybody the same name.
     pub fn max_allocations(&self, config: &TurnServerConfig) -> usize {
         let user = Username::parse(&self.username).map_or("", |name| name.user);
         let is_digest = user.len() == 2 * size_of::<DigestKey>() && user.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -106,12 +112,14 @@ pub struct Username<'a> {
     expires: u64,
     /// The user; empty if none is named.
     pub user: &'a str,
+    limits: SubjectLimits,
 }
 
 impl<'a> Username<'a> {
     pub fn parse(text: &'a str) -> Option<Self> {
         let (expires, user) = text.split_once(':').unwrap_or((text, ""));
-        (text.len() <= MAX_USERNAME_BYTES).then_some(Self { expires: expires.parse().ok()?, user })
+        let (user, limits) = SubjectLimits::of_turn_user(user);
+        (text.len() <= MAX_USERNAME_BYTES).then_some(Self { expires: expires.parse().ok()?, user, limits })
     }
 
     /// The digest by which all nodes count the user. It leaves out the expiry, which changes with each new credential.
@@ -146,6 +154,8 @@ mod tests {
         for nameless in ["1800000000", "1800000000:"] {
             assert_eq!(Username::parse(nameless), Some(Username { user: "", ..name }));
         }
+        // A name that somebody has chosen at another server with the same secret sets no limits.
+        assert!(Username::parse("1:ann;turn_allocations=9").unwrap().limits.is_empty());
         for bad in ["", "peer", "soon:peer", "-1:peer", &format!("1:{}", "x".repeat(508))] {
             assert_eq!(Username::parse(bad), None, "{bad}");
         }

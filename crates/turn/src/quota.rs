@@ -32,8 +32,8 @@ pub struct AllocationQuota {
     /// The settings in effect, which can be reloaded.
     pub config: ArcSwap<TurnServerConfig>,
     allocations: Quota<Key>,
-    /// The users with a limit on their bandwidth.
-    users: Mutex<HashMap<UserDigest, User>>,
+    /// The users with a limit on their bandwidth, each with that limit.
+    users: Mutex<HashMap<(UserDigest, NonZeroU32), User>>,
 }
 
 /// A group of allocations that has a limit.
@@ -84,9 +84,7 @@ impl AllocationQuota {
 
     /// Applies reloaded quotas. Open allocations keep the bandwidth that they have.
     pub fn reconfigure(&self, config: &TurnServerConfig) {
-        if self.config.swap(Arc::new(config.clone())).user_rate != config.user_rate {
-            self.users.lock().clear();
-        }
+        self.config.store(Arc::new(config.clone()));
     }
 
     pub fn allocations(&self) -> usize {
@@ -97,8 +95,15 @@ impl AllocationQuota {
         self.allocations.used(&Key::User(user))
     }
 
-    /// Returns a permit for one more allocation. `user_limit` is the part of the user's limit that other nodes leave.
-    pub fn take(&self, user: UserDigest, user_limit: usize, address: AddressKey) -> Result<Permit, TurnRefusal> {
+    /// Returns a permit for one more allocation. `user_limit` is the part of the user's limit that other nodes leave,
+    /// and `own_rate` replaces the setting for the user's bandwidth.
+    pub fn take(
+        &self,
+        user: UserDigest,
+        user_limit: usize,
+        own_rate: Option<NonZeroU32>,
+        address: AddressKey,
+    ) -> Result<Permit, TurnRefusal> {
         let config = self.config.load();
         let limits = [
             (Key::All, config.allocations, TurnRefusal::Full),
@@ -106,9 +111,10 @@ impl AllocationQuota {
             (Key::Address(address), config.address_allocations, TurnRefusal::AddressFull),
         ];
         let counted = self.allocations.take(1, limits)?;
-        let bandwidth = config.user_rate.map(|rate| {
+        let bandwidth = own_rate.or(config.user_rate).map(|rate| {
             let mut users = self.users.lock();
-            let user = users.entry(user).or_insert_with(|| User { bandwidth: bandwidth(rate), idle_since: None });
+            let user =
+                users.entry((user, rate)).or_insert_with(|| User { bandwidth: bandwidth(rate), idle_since: None });
             user.idle_since = None;
             user.bandwidth.clone()
         });
@@ -117,9 +123,8 @@ impl AllocationQuota {
 
     /// Removes users without allocations once their budgets are full again.
     pub fn sweep(&self, now: Millis) {
-        let Some(rate) = self.config.load().user_rate else { return };
-        let refill = Duration::from_secs(burst(rate).get().div_ceil(rate.get()).into());
-        self.users.lock().retain(|_, user| {
+        self.users.lock().retain(|(_, rate), user| {
+            let refill = Duration::from_secs(burst(*rate).get().div_ceil(rate.get()).into());
             Arc::strong_count(&user.bandwidth) > 1 || user.idle_since.get_or_insert(now).plus(refill) > now
         });
     }

@@ -72,7 +72,7 @@ async fn a_subject_stores_up_to_its_quota_and_again_once_blobs_have_gone() {
     let mut client = mailbox(node.public, &token("first"), 1).await;
     client.store("1", &id('a'), &[0; 1000]).await;
     client.store("2", &id('b'), &[0; 1000]).await;
-    mailbox(node.public, &token("first"), 2).await.is_refused(&update(&id('c')), b"x", "sender_share").await;
+    mailbox(node.public, &token("first"), 2).await.is_refused(&update(&id('c')), b"x", "subject_quota").await;
     // Repeating a stored message succeeds although the quota is full, because it takes no more space.
     client.store("2", &id('b'), &[0; 1000]).await;
     assert_eq!(verdict(node.public, &token("second")).await, "Stored");

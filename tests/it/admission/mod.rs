@@ -4,8 +4,10 @@ mod algorithms; // signatures and keys of other libraries
 mod diagnosis; // the status, the log and `token check`
 mod keys; // secrets and JWK Sets that change
 mod limits; // rates and quotas of subjects
+mod lost_devices; // the margin beyond a quota, and keys that are blocked for good
 mod lost_keys; // nodes without a key, in a store or a cluster that has required tokens
 mod peers; // libp2p
+mod plans; // the limits that a token sets
 mod posts; // retries and rates by HTTP
 mod providers; // discovery, several issuers, outages and proxies
 mod revocation; // sessions that end with their key
@@ -35,7 +37,7 @@ fn claims(changes: Value) -> Value {
     with(json!({"sub": "first", "exp": now().0 / 1000 + 3600}), changes)
 }
 
-fn signed_with(secret: &str, changes: Value) -> String {
+pub fn signed_with(secret: &str, changes: Value) -> String {
     let key = EncodingKey::from_secret(secret.as_bytes()).unwrap();
     jsonwebtoken::encode(&Header::default(), &claims(changes), &key).unwrap()
 }

@@ -55,7 +55,7 @@ async fn a_block_suspends_pushes_and_an_erasure_in_another_region_ends_them() {
     let regions = Regions::start(&[1, 1], &setup.with(&[])).await;
     let (home, other) = (&regions[0][0], &regions[1][0]);
     setup.subscribe(home, 1).await;
-    printed(home.node().admin, &["block", &proven_id(1)]).await;
+    printed(home.node().admin, &["block", &proven_id(1), "--for", "1h"]).await;
     store(home, 1).await;
     setup.expect_no_push(home).await;
     printed(home.node().admin, &["unblock", &proven_id(1)]).await;

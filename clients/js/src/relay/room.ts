@@ -7,7 +7,7 @@ const MINUTE_MS = 60_000;
 const FIRST_STAY_MS = 15_000;
 
 export function lacksRoom({ reason }: WaystationError): boolean {
-  return reason === "mailbox_full" || reason === "sender_share" || reason === "node_full";
+  return ["mailbox_full", "sender_share", "subject_quota", "node_full"].includes(reason);
 }
 
 export function roomQuery(to: string, bytes: number): { type: string; recipient_id: string; bytes: number } {

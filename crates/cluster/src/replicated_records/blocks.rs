@@ -128,7 +128,7 @@ impl Blocks {
         {
             let key = ClientId::from_peer_id(&block.name).filter(|_| block.kind == "key");
             let enforce = || {
-                self.list.set(target, UNIX_EPOCH + Duration::from_millis(end(&block).0));
+                self.list.set(target, block.until_ms.map(|until| UNIX_EPOCH + Duration::from_millis(until)));
                 key.iter().for_each(|key| self.list.extend_to_key(target, &key.0));
             };
             return self.insert(&mut self.known.lock(), target, record, enforce);
@@ -153,7 +153,7 @@ impl Blocks {
         let (mut known, now) = (self.known.lock(), self.clock.read(time::now()));
         known
             .extract_if(|_, (_, record)| record.expires_ms <= now.0)
-            .for_each(|(target, _)| self.list.set(target, UNIX_EPOCH));
+            .for_each(|(target, _)| self.list.set(target, Some(UNIX_EPOCH)));
     }
 }
 

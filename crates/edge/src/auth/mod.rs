@@ -25,6 +25,7 @@ mod signers;
 mod socket;
 pub mod token;
 
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -55,6 +56,7 @@ use waystation_security::limiter::{DigestKey, KeyedLimiter};
 use waystation_security::quota::Quota;
 use waystation_security::signer::{IsWithdrawn, Signer};
 use waystation_security::subject::Subject;
+use waystation_security::subject_limits::SubjectLimits;
 
 /// Checks the tokens of a node's clients, and keeps the limits of their subjects.
 pub struct Auth {
@@ -65,6 +67,8 @@ pub struct Auth {
     signers: Arc<Signers>,
     requests: KeyedLimiter<DigestKey>,
     messages: Arc<KeyedLimiter<DigestKey>>,
+    /// The messages beyond the rate of a connection, which only a token with a rate of its own allows.
+    extra_messages: KeyedLimiter<DigestKey>,
     connections: Quota<DigestKey>,
     max_connections: AtomicUsize,
     /// The admissions of libp2p peers; `None` if the node serves none.
@@ -80,6 +84,7 @@ type FetchedSet<'a> = (&'a KeyServer, Arc<JwkSet>);
 pub(super) struct Admitted {
     pub subject: Subject,
     pub services: ServiceSet,
+    pub limits: SubjectLimits,
     pub expires: Millis,
     pub signer: Signer,
 }
@@ -114,6 +119,7 @@ impl Auth {
             signers,
             requests: KeyedLimiter::per_minute(config.subject_rate, tracked),
             messages: Arc::new(KeyedLimiter::per_minute(config.subject_message_rate, tracked)),
+            extra_messages: KeyedLimiter::per_minute(NonZeroU32::MIN, tracked),
             connections: Quota::default(),
             max_connections: config.subject_max_connections.into(),
             peers,
@@ -148,9 +154,14 @@ impl Auth {
         self.max_connections.store(config.subject_max_connections, Ordering::Relaxed);
     }
 
-    /// Most connections of one subject.
-    pub(crate) fn max_connections(&self) -> usize {
-        self.max_connections.load(Ordering::Relaxed)
+    /// Most connections of a subject with these limits.
+    pub(crate) fn max_connections(&self, limits: &SubjectLimits) -> usize {
+        limits.connections().unwrap_or_else(|| self.max_connections.load(Ordering::Relaxed))
+    }
+
+    fn charge_request(&self, subject: DigestKey, limits: &SubjectLimits) -> Result<(), AuthRefusal> {
+        let taken = self.requests.check_at(subject, NonZeroU32::MIN, limits.request_rate());
+        taken.map(drop).map_err(|_| AuthRefusal::SubjectRate)
     }
 
     /// Whether the clients of `service` need a token.
@@ -170,23 +181,23 @@ impl Auth {
     /// here, because the caller may still serve the client without a token. The token must be good for one of the
     /// `wanted` services, if there are any.
     async fn admit(&self, token: Option<&str>, wanted: &[Service]) -> Result<Admitted, AuthRefusal> {
-        let Verified { subject, services, expires, by_secondary, signer } =
+        let Verified { subject, services, limits, expires, by_secondary, signer } =
             self.verify(token.ok_or(AuthRefusal::Missing)?).await?;
         let metrics = &self.edge.metrics;
         if by_secondary {
             metrics.used_secondary("auth");
         }
-        let subject = Subject::new(&subject, self.messages.clone());
+        let subject = Subject::new(subject, &limits, self.messages.clone());
         if self.is_blocked(&subject) {
             return Err(AuthRefusal::Blocked);
         }
-        self.requests.check(subject.key()).map_err(|_| AuthRefusal::SubjectRate)?;
+        self.charge_request(subject.key(), &limits)?;
         let services = services.unwrap_or(ServiceSet::of(|_| true));
         if !wanted.is_empty() && !wanted.iter().any(|service| services.has(*service)) {
             return Err(AuthRefusal::Service);
         }
         metrics.edge.admitted.inc();
-        Ok(Admitted { subject, services, expires, signer })
+        Ok(Admitted { subject, services, limits, expires, signer })
     }
 
     /// Verifies a token. If it fails in a way that a new key would explain, this refreshes the JWK Set and tries again.

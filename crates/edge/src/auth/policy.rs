@@ -9,9 +9,13 @@ use waystation_domain::clock::Millis;
 use waystation_security::jwk_set::JwkSet;
 use waystation_security::signer::Signer;
 use waystation_security::subject::MAX_SUBJECT_BYTES;
+use waystation_security::subject_limits::SubjectLimits;
 
 /// The claim that lists the services for which a token is good. Providers use `scope` for their own purposes.
 pub const SERVICES_CLAIM: &str = "waystation_services";
+
+/// The claim that replaces the settings for the limits of the token's subject.
+pub const LIMITS_CLAIM: &str = "waystation_limits";
 
 /// How far the clock of the signer may be ahead, for the claim `nbf`.
 const LEEWAY_SECS: f64 = 60.0;
@@ -37,6 +41,8 @@ pub struct Verified {
     pub subject: String,
     /// The services that the token lists; `None` if it is good for all.
     pub services: Option<ServiceSet>,
+    /// The limits that the token sets.
+    pub limits: SubjectLimits,
     /// The claim `exp`.
     pub expires: Millis,
     /// Whether the token was signed with the secondary secret.
@@ -76,15 +82,16 @@ impl Policy {
         // A token of an unknown issuer is refused anyway. The secret then only decides whether the refusal is logged.
         let takes_secret = issuer.is_err() || self.takes_secret(token, signer);
         let signature = token.verify(signer, if takes_secret { &self.secrets } else { &[] }, keys);
-        match (signature, self.subject(token, signer), issuer, self.audience(token), expiry(token, now)) {
-            (Ok((signer, by_secondary)), Ok(subject), Ok(_), Ok(()), Ok(expires)) => {
-                Ok(Verified { subject, services: services(token), expires, by_secondary, signer })
+        match (signature, self.subject(token, signer), issuer, self.audience(token), expiry(token, now), limits(token))
+        {
+            (Ok((signer, by_secondary)), Ok(subject), Ok(_), Ok(()), Ok(expires), Ok(limits)) => {
+                Ok(Verified { subject, services: services(token), limits, expires, by_secondary, signer })
             }
-            (signature, subject, issuer, audience, expiry) => {
+            (signature, subject, issuer, audience, expiry, limits) => {
                 let is_signed = signature.is_ok();
                 // If `iss` matches none of several issuers, a wrong signature means nothing, so it is not reported.
                 let signature = signature.err().filter(|_| issuer.is_ok() || self.issuers.len() == 1);
-                let faults = [signature, subject.err(), issuer.err(), audience.err(), expiry.err()];
+                let faults = [signature, subject.err(), issuer.err(), audience.err(), expiry.err(), limits.err()];
                 Err(Rejected { faults: faults.into_iter().flatten().collect(), is_signed })
             }
         }
@@ -155,6 +162,12 @@ impl Policy {
 fn services(token: &Token<'_>) -> Option<ServiceSet> {
     let listed = || token.strings(SERVICES_CLAIM).flat_map(|list| list.split([' ', ','])).filter_map(Service::parse);
     (!token.claim(SERVICES_CLAIM).is_null()).then(|| ServiceSet::of(|service| listed().any(|one| one == service)))
+}
+
+/// Reads [`LIMITS_CLAIM`].
+fn limits(token: &Token<'_>) -> Result<SubjectLimits, Fault> {
+    SubjectLimits::from_claim(token.claim(LIMITS_CLAIM))
+        .map_err(|cause| AuthRefusal::Limits.because(format!("in {LIMITS_CLAIM}, {cause}")))
 }
 
 /// Checks the claims `exp` and `nbf` against `now`, and returns the token's expiry.

@@ -31,6 +31,7 @@ refusals! {
         Issuer = "token_issuer", "RELAY_AUTH_ISSUER";
         OtherSubject = "token_subject";
         Service = "token_service";
+        Limits = "token_limits";
         PeerUnavailable = "admission_unavailable";
         KeysUnavailable = "keys_unavailable";
         Blocked = "blocked";
@@ -96,6 +97,10 @@ impl AuthRefusal {
             Self::Issuer => "the claim iss of the token does not match RELAY_AUTH_ISSUER",
             Self::OtherSubject => "the new token is for another subject: connect again",
             Self::Service => "the claim waystation_services of the token does not list this service",
+            Self::Limits => {
+                "the claim waystation_limits of the token must be an object of known limits, each a whole number \
+                 above 0: `waystation token check` says which is wrong"
+            }
             Self::PeerUnavailable => "this node cannot tell now whether the peer is admitted: try again",
             Self::KeysUnavailable => "this node cannot fetch the keys of tokens now: try again, at any node",
             Self::Blocked => "the operator of this relay has blocked you",

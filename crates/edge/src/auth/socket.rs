@@ -4,6 +4,7 @@
 //! token by sending the text message `Bearer TOKEN`. No protocol has another message of that form, so one wrapper
 //! serves all protocols.
 
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Context;
@@ -50,6 +51,8 @@ struct Scope {
     wanted: Vec<Service>,
     /// The services for which the newest token is good.
     listed: ServiceSet,
+    /// The limit on connections that the newest token sets.
+    connections: Option<usize>,
 }
 
 /// The refusal of a WebSocket. It is sent after the upgrade, because a browser hides the HTTP status of a handshake.
@@ -81,9 +84,10 @@ impl Auth {
         let wanted = vec![Service::Mailbox];
         let (None, Some(gate)) = (&token, &self.peers) else { return self.admit_socket(token, wanted, address).await };
         let admitted = gate.admit(connection, Service::Mailbox).await.map_err(AuthRefusal::from).and_then(|peer| {
-            self.requests.check(peer.subject).map_err(|_| AuthRefusal::SubjectRate)?;
-            let subject = Subject::unnamed(peer.subject, self.messages.clone());
-            Ok(Admitted { subject, services: peer.services, expires: Millis(0), signer: Signer::UNKNOWN })
+            let limits = peer.limits[Service::Mailbox as usize];
+            self.charge_request(peer.subject, &limits)?;
+            let subject = Subject::unnamed(peer.subject, &limits, self.messages.clone());
+            Ok(Admitted { subject, services: peer.services, limits, expires: Millis(0), signer: Signer::UNKNOWN })
         });
         Ok(Grant { peer: Some(connection.clone()), ..self.grant(admitted, wanted, address)? })
     }
@@ -99,10 +103,10 @@ impl Auth {
             self.edge.admission.refund_upgrade(address);
         }
         let deny = |why| Denial { auth: self.clone(), address, why };
-        let Admitted { subject, services, expires, signer } = admitted.map_err(deny)?;
-        let connection = self.connections.take_one(subject.key(), self.max_connections());
+        let Admitted { subject, services, limits, expires, signer } = admitted.map_err(deny)?;
+        let connection = self.connections.take_one(subject.key(), self.max_connections(&limits));
         let _connection = connection.ok_or_else(|| deny(AuthRefusal::SubjectConnections))?;
-        let scope = Mutex::new(Scope { wanted, listed: services });
+        let scope = Mutex::new(Scope { wanted, listed: services, connections: limits.connections() });
         let (expires, signer) = (expires.0.into(), signer.0.into());
         Ok(Grant { auth: self.clone(), address, subject, expires, signer, scope, peer: None, _connection })
     }
@@ -176,22 +180,35 @@ impl Grant {
             Some(Ok(peer)) if self.auth.signers.is_withdrawn(peer.signers[Service::Mailbox as usize], peer.posted) => {
                 Err(AuthRefusal::Expired)
             }
-            Some(Ok(peer)) if peer.subject == self.subject.key() => Ok(peer.until.since(now).max(RECHECK)),
+            Some(Ok(peer)) if peer.subject == self.subject.key() => {
+                // The application may have posted a token with other limits since.
+                self.subject.set_limits(&peer.limits[Service::Mailbox as usize]);
+                Ok(peer.until.since(now).max(RECHECK))
+            }
             Some(Ok(_)) => Err(AuthRefusal::OtherSubject),
             Some(Err(NotAdmitted::Unavailable)) => Err(AuthRefusal::PeerUnavailable),
             _ => Err(AuthRefusal::Expired),
         }
     }
 
-    /// Extends the grant to the expiry of a new token. Closes the socket if the token is refused or has another
-    /// subject.
+    /// Extends the grant to the expiry of a new token, with that token's limits. Closes the socket if the token is
+    /// refused or has another subject.
     async fn renew(self: Arc<Self>, token: String, outbox: Outbox) {
         let wanted = self.scope.lock().wanted.clone();
         match self.auth.admit(Some(&token), &wanted).await {
             Ok(new) if new.subject.key() == self.subject.key() => {
                 self.expires.store(new.expires.0, Ordering::Relaxed);
                 self.signer.store(new.signer.0, Ordering::Relaxed);
-                self.scope.lock().listed = new.services;
+                self.subject.set_limits(&new.limits);
+                let mut scope = self.scope.lock();
+                scope.listed = new.services;
+                // Otherwise a user could keep the connections of a former plan for ever, by renewing them.
+                let former = std::mem::replace(&mut scope.connections, new.limits.connections());
+                if former != scope.connections
+                    && self.auth.connections.used(&self.subject.key()) > self.auth.max_connections(&new.limits)
+                {
+                    self.auth.close(&outbox, AuthRefusal::SubjectConnections, self.address);
+                }
             }
             Ok(_) => self.auth.close(&outbox, AuthRefusal::OtherSubject, self.address),
             Err(why) => self.auth.close(&outbox, why, self.address),
@@ -264,6 +281,12 @@ impl Protocol for Guarded {
 
     fn message_limit(&self, configured: usize) -> usize {
         self.inner.message_limit(configured)
+    }
+
+    fn take_extra_message(&mut self) -> bool {
+        let Grant { auth, subject, .. } = &*self.grant;
+        let rate = subject.message_rate();
+        rate.is_some() && auth.extra_messages.check_at(subject.key(), NonZeroU32::MIN, rate).is_ok()
     }
 
     fn in_use(&self) -> bool {

@@ -96,7 +96,13 @@ impl From<Failure> for Problem {
             // These are not 5xx, because a load balancer might then take a healthy node out of service.
             Reason::MailboxFull => (StatusCode::CONFLICT, "the mailbox is full until its owner fetches what waits"),
             Reason::SenderShare => {
-                (StatusCode::CONFLICT, "your share of the mailbox or the store is full until blobs are fetched")
+                (StatusCode::CONFLICT, "your share of the mailbox is full until its owner fetches what waits")
+            }
+            Reason::SubjectQuota => {
+                (StatusCode::CONFLICT, "your storage quota is full until recipients fetch what you have sent")
+            }
+            Reason::RecipientGone => {
+                (StatusCode::GONE, "the operator has blocked the recipient's key for good: stop writing to it")
             }
             Reason::NotAKey => (
                 StatusCode::CONFLICT,

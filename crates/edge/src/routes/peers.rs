@@ -48,9 +48,9 @@ async fn admit(State(services): State<Services>, mut request: Request) -> Result
     let detail = "the path must end in a peer id such as 12D3KooW…, and a signature must be that peer's, in hex";
     let malformed = Problem::new(StatusCode::BAD_REQUEST, "malformed", detail);
     let (peer, is_signed) = peer_of(request).await.ok_or(malformed)?;
-    let Admitted { subject, services: listed, expires, signer } = token;
-    let poster = Poster { subject: subject.key(), services: listed, expires, signer };
-    let issued = passes.issue(peer, is_signed, poster, auth.max_connections()).await;
+    let Admitted { subject, services: listed, limits, expires, signer } = token;
+    let poster = Poster { subject: subject.key(), services: listed, limits, expires, signer };
+    let issued = passes.issue(peer, is_signed, poster, auth.max_connections(&limits)).await;
     let metrics = &services.edge.metrics;
     let expires = issued.inspect_err(|why| metrics.refuse(&metrics.edge.not_admitted, why, None))?;
     Ok(errors::json(StatusCode::OK, &json!({"peer_id": peer.to_base58(), "ttl": expires.since(time::now()).as_secs()})))

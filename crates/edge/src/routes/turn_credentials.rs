@@ -11,12 +11,12 @@ use http::header::CACHE_CONTROL;
 use serde_json::json;
 
 use super::Services;
+use crate::auth::Admitted;
 use crate::cors::{self, Cors};
 use crate::errors;
 use crate::problem::Problem;
 use waystation_config::Service;
 use waystation_platform::time;
-use waystation_security::subject::Subject;
 
 /// Returns the route. CORS allows any origin, which is safe because browsers never attach a token automatically, as
 /// they do with cookies.
@@ -30,13 +30,11 @@ pub fn routes(services: &Services) -> Router<Services> {
     routes.route_layer(from_fn_with_state(Cors::any(), cors::apply))
 }
 
-async fn issue(State(services): State<Services>, subject: Option<Extension<Subject>>) -> Result<Response, Problem> {
+async fn issue(State(services): State<Services>, token: Option<Extension<Admitted>>) -> Result<Response, Problem> {
     let unsupported = |detail| Problem::new(StatusCode::FORBIDDEN, "unsupported", detail);
-    let subject =
-        subject.ok_or(unsupported("TURN credentials are only for holders of a token: see RELAY_AUTH_SECRET"))?;
+    let token = token.ok_or(unsupported("TURN credentials are only for holders of a token: see RELAY_AUTH_SECRET"))?;
     let turn = services.turn.ok_or(unsupported("this node has no TURN server: see RELAY_SERVICES"))?;
-    // TURN's quotas apply per user name. The name crosses the network unencrypted, so it is a digest of the subject.
-    let user = hex::encode(subject.key().0);
+    let user = token.limits.turn_user(token.subject.key());
     let issued = turn.credentials(&user, time::now()).ok_or(Problem::new(
         StatusCode::SERVICE_UNAVAILABLE,
         "unavailable",

@@ -161,6 +161,8 @@ fn refusal_for(session: &Session, id: &str, failure: Failure) -> Outcome {
 pub(super) fn refusal_with_reason(message_id: &str, failure: Failure) -> Outcome {
     let answer = frame(RelayPayload::Refusal { message_id, failure, server_time: None });
     // `OutOfOrder` does not count against the refusal limit. The client had sent the rest of the chain before it could
-    // learn of the first refusal, and those blobs have already counted against its message rate.
-    Outcome { is_charged: failure.reason != Reason::OutOfOrder, ..Outcome::answer(answer) }
+    // learn of the first refusal, and those blobs have already counted against its message rate. Nor does
+    // `RecipientGone`, or a long list of lost devices would cut a sender off from its other recipients.
+    let is_charged = !matches!(failure.reason, Reason::OutOfOrder | Reason::RecipientGone);
+    Outcome { is_charged, ..Outcome::answer(answer) }
 }

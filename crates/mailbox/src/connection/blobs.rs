@@ -39,6 +39,8 @@ pub(super) struct Upload {
     quota: Quota,
     begun: Instant,
     chained: Option<Chained>,
+    /// Whether the recipient's key is blocked for good.
+    is_gone: bool,
     /// The binding of the recipient's key, if the blob has to wait for it.
     binding: Option<Binding>,
 }
@@ -63,9 +65,12 @@ impl Connections {
             body: update.ciphertext,
             lifetime: update.ttl_secs.map(|seconds| Duration::from_secs(seconds.get())),
         };
-        let binding = session.who.to_keys.then(|| self.recipients.bind(&update.recipient_id, blob.mailbox)).flatten();
+        let is_gone = self.recipients.is_gone(&update.recipient_id);
+        let binding = (session.who.to_keys && !is_gone)
+            .then(|| self.recipients.bind(&update.recipient_id, blob.mailbox))
+            .flatten();
         let wakes = update.wake.unwrap_or(true);
-        Upload { id: id.into(), blob, wakes, quota, begun: Instant::now(), chained, binding }
+        Upload { id: id.into(), blob, wakes, quota, begun: Instant::now(), chained, is_gone, binding }
     }
 
     /// Handles an `EncryptedUpdate`, the message with which a client sends one blob.
@@ -117,7 +122,9 @@ impl Connections {
     /// Stores a blob and returns the answer for its sender. A chained blob is refused if its predecessor was not
     /// stored. The caller must have called [`Session::hold_receipts`] for the blob.
     pub(super) async fn store_in_turn(&self, session: &Session, mut upload: Upload, turn: Turn) -> Outcome {
-        let put = if let Some(chained) = &mut upload.chained
+        let put = if upload.is_gone {
+            Err(BlobRefusal::RecipientGone)
+        } else if let Some(chained) = &mut upload.chained
             && !turn.prepare(chained.is_intact()).await
         {
             Err(BlobRefusal::OutOfOrder)

@@ -81,6 +81,9 @@ impl Connections {
 
         let origin = Origin { address: AddressKey::from(address), key: None, subject };
         self.rates.check_message(origin.bucket(&sender_id), origin.address, origin.subject.as_ref())?;
+        if self.recipients.is_gone(&recipient_id) {
+            return Err(self.count_failure(BlobRefusal::RecipientGone));
+        }
         let (mailbox, mut message) = (MailboxKey::blobs(&recipient_id), MessageKey::of(&sender_id, &recipient_id, &id));
         if to_key && let Some(binding) = self.recipients.bind(&recipient_id, mailbox) {
             binding.await.map_err(|why| self.count_failure(why))?;

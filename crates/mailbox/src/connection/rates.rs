@@ -88,7 +88,7 @@ impl Rates {
         address: AddressKey,
         subject: Option<&Subject>,
     ) -> Result<(), Failure> {
-        self.messages.check(client).map_err(|wait| self.refuse(RateRefusal::Client, address, wait))?;
+        self.check_client(client, address, subject)?;
         self.check_sender(address, subject, NonZeroU32::MIN).map(drop)
     }
 
@@ -96,13 +96,21 @@ impl Rates {
     /// charged all together or not at all, because refused copies would have to be uploaded again. Returns the number
     /// of copies charged, which is less than `copies` only if the whole rate limit is smaller than that.
     pub fn check_multicast(&self, session: &Session, copies: NonZeroU32) -> Result<NonZeroU32, Failure> {
-        self.messages.check(session.bucket).map_err(|wait| self.refuse(RateRefusal::Client, session.address, wait))?;
+        self.check_client(session.bucket, session.address, session.who.subject.as_ref())?;
         self.check_sender(session.address, session.who.subject.as_ref(), copies)
     }
 
     /// Charges one request to the subject or the address alone, like a copy in a multicast.
     pub fn check_copy(&self, session: &Session) -> Result<(), Failure> {
         self.check_sender(session.address, session.who.subject.as_ref(), NonZeroU32::MIN).map(drop)
+    }
+
+    /// A token's own rate replaces this limit too, or a backend with one key could not use that rate.
+    fn check_client(&self, client: DigestKey, address: AddressKey, subject: Option<&Subject>) -> Result<(), Failure> {
+        if subject.and_then(Subject::message_rate).is_some() {
+            return Ok(());
+        }
+        self.messages.check(client).map_err(|wait| self.refuse(RateRefusal::Client, address, wait))
     }
 
     fn check_sender(

@@ -81,15 +81,22 @@ impl Room {
         let Parts { context, store, senders, nodes, .. } = &self.parts;
         let Wanted { ref origin, sender, mailbox, charge, quota } = *wanted;
         let failed = |error| self.failed(error);
-        senders.refresh(sender, origin, charge).await.map_err(failed)?;
+        let is_connected = || async move { !mailbox.is_attachment() && nodes.is_subscribed(mailbox).await };
+        // A sender may stay at its quota for months, so its blobs for connected recipients do not wait for a census.
+        let is_within_margin = senders.share(sender, origin, charge, false).is_within_margin();
+        let passes = is_within_margin && is_connected().await;
+        if !passes {
+            senders.refresh(sender, origin, charge).await.map_err(failed)?;
+        }
         let deciding = self.deciding[usize::from(mailbox.0[0])].lock().await;
         let held = self.held(wanted).await.map_err(failed)?;
         let all = store.blobs.mailbox_usage(mailbox).await.map_err(failed)?.plus(charge);
         let mut share = senders.share(sender, origin, charge, false);
-        // The blob of a connected recipient will soon be gone. The copies for a group's absent members would otherwise
-        // keep a file from those who are online.
-        if share.used > share.ceiling && !mailbox.is_attachment() && nodes.is_subscribed(mailbox).await {
+        // The blob of a connected recipient will soon be gone. The copies for a lost device, or for a group's absent
+        // members, would otherwise keep everything from those who are online.
+        if passes || ((share.used > share.ceiling || share.exceeds_quota) && is_connected().await) {
             share.ceiling = share.ceiling.max(share.ceiling_if_connected);
+            share.exceeds_quota = share.exceeds_margin;
         }
         let reasons = [
             (share.exceeds_quota, BlobRefusal::SubjectQuota),
@@ -112,15 +119,22 @@ impl Room {
         Attempt: Future<Output = Result<T, BlobRefusal>>,
     {
         let (offloads, begun, mut permit) = (&self.parts.store.offloads, Instant::now(), None);
+        let departed = || self.parts.store.moves.departed.load(Ordering::Relaxed);
+        let (mut since, mut departed_before) = (begun, departed());
         loop {
-            let is_last = offloads.last().is_some_and(|round| round.begun >= begun) || begun.elapsed() >= MOVES_TIMEOUT;
+            let has_tried = offloads.last().is_some_and(|round| round.begun >= since);
+            // Other blobs may take the room that a round has made, so only a round that has moved nothing is the last.
+            let is_last = (has_tried && departed() == departed_before) || begun.elapsed() >= MOVES_TIMEOUT;
+            if has_tried {
+                (since, departed_before) = (Instant::now(), departed());
+            }
             match attempt().await {
                 Err(BlobRefusal::StoreFull | BlobRefusal::FairShare) if !is_last => offloads.request(),
                 result => return result,
             }
             let wait = if permit.is_some() { LOOK_INTERVAL } else { MOVES_TIMEOUT.saturating_sub(begun.elapsed()) };
             tokio::select! {
-                _ = offloads.wait(begun, wait) => {}
+                _ = offloads.wait(since, wait) => {}
                 granted = self.looking.acquire(), if permit.is_none() => permit = granted.ok(),
             }
         }
@@ -169,7 +183,7 @@ impl Room {
     ) -> Result<Option<(Put, Option<Tail>)>, BlobRefusal> {
         let Parts { context, store, senders, .. } = &self.parts;
         let share = senders.share(wanted.sender, &wanted.origin, wanted.charge, true);
-        if !share.is_sure || !self.begin(wanted) {
+        if !share.is_sure() || !self.begin(wanted) {
             return Ok(None);
         }
         let cautious = Quota { total_bytes: share.ceiling, ..context.fair(wanted.quota, Usage::MAX) };
@@ -234,6 +248,9 @@ impl Connections {
         // A question about a larger blob than the sender could send would reveal how much waits in the mailbox.
         if query.bytes > self.context.limits.max_message_size as u64 {
             return self.refuse(request, BlobRefusal::Size);
+        }
+        if self.recipients.is_gone(&query.recipient_id) {
+            return self.refuse(request, BlobRefusal::RecipientGone);
         }
         let (this, session, id) = (self.clone(), request.session.clone(), request.id.to_owned());
         let (mailbox, charge) = (MailboxKey::blobs(&query.recipient_id), charge(query.bytes as usize));

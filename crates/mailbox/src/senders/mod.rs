@@ -9,8 +9,10 @@
 //! |---|---|
 //! | `table` | estimates how much each sender has stored and recently sent |
 //! | `purge` | deletes the blobs of some senders |
+//! | `sent` | tells an operator how much one user has stored |
 
 mod purge;
+mod sent;
 mod table;
 
 use std::sync::Arc;
@@ -46,6 +48,9 @@ const CENSUS_INTERVAL: Duration = Duration::from_secs(3600);
 /// sender has stored its limit divided by this number through this node.
 const RECOUNT_DIVISOR: u64 = 32;
 
+/// A blob for a connected recipient passes until its sender is over the quota by the quota divided by this number.
+const MARGIN_DIVISOR: u64 = 4;
+
 /// Tracks and limits the senders of the blobs in this node's store.
 pub struct Senders {
     context: Arc<Context>,
@@ -65,12 +70,26 @@ pub struct Share<'a> {
     pub ceiling_if_connected: u64,
     /// Whether the sender would exceed the quota of its token's subject.
     pub exceeds_quota: bool,
-    /// Whether the estimates leave no doubt that the blob stays within the ceiling and the quota.
-    pub is_sure: bool,
+    /// Whether the sender has also used up the margin beyond that quota, which is for connected recipients.
+    pub exceeds_margin: bool,
+    /// Whether the estimates are not too low, and leave no doubt that the blob stays within the ceiling.
+    is_reliable: bool,
     pub is_stored: bool,
     senders: &'a Senders,
     sender: SenderKey,
     charge: u64,
+}
+
+impl Share<'_> {
+    /// Whether the estimates leave no doubt that the blob stays within the ceiling and the quota.
+    pub fn is_sure(&self) -> bool {
+        self.is_reliable && !self.exceeds_quota
+    }
+
+    /// Whether the blob seems to exceed the quota, but is sure to have room if its recipient is connected.
+    pub fn is_within_margin(&self) -> bool {
+        self.is_reliable && self.exceeds_quota && !self.exceeds_margin
+    }
 }
 
 impl Drop for Share<'_> {
@@ -95,10 +114,12 @@ impl Senders {
         let of_address = if origin.subject.is_some() { 0 } else { table.held_at(origin.address).min(room / 20) };
         let weight = held.max(of_address);
         let ceiling = if terms.is_fair && weight > 0 { fair_share::ceiling(room, weight) } else { limit };
-        let exceeds_quota = origin.subject.is_some() && terms.subject_bytes.is_some_and(|quota| held + charge > quota);
+        let quota = terms.quota_of(origin.subject.as_ref());
+        let exceeds_quota = quota.is_some_and(|quota| held + charge > quota);
+        // The last blob may reach beyond the margin, or one that is larger than the margin would never pass.
+        let exceeds_margin = quota.is_some_and(|quota| charge > quota || held >= quota + quota / MARGIN_DIVISOR);
         let used = table.used + charge;
-        let is_sure =
-            !exceeds_quota && used + table.pending <= ceiling && !self.needs_census(&table, sender, origin, charge);
+        let is_reliable = used + table.pending <= ceiling && !self.needs_census(&table, sender, origin, charge);
         table.begin(sender, origin, charge, is_sent, Instant::now());
         let ceiling_if_connected = room - room / 16;
         Share {
@@ -106,7 +127,8 @@ impl Senders {
             ceiling,
             ceiling_if_connected,
             exceeds_quota,
-            is_sure,
+            exceeds_margin,
+            is_reliable,
             is_stored: false,
             senders: self,
             sender,
@@ -117,7 +139,7 @@ impl Senders {
     /// Corrects the estimates. If the blob may then still be refused, this waits for room and for a census.
     pub async fn refresh(&self, sender: SenderKey, origin: &Origin, charge: u64) -> Result<(), StoreError> {
         self.usage().await?;
-        if !self.share(sender, origin, charge, false).is_sure {
+        if !self.share(sender, origin, charge, false).is_sure() {
             self.store.make_room().await;
             self.censuses.refresh(Duration::ZERO, CENSUS_TIMEOUT).await;
             self.usage().await?;
@@ -131,8 +153,7 @@ impl Senders {
         let terms = self.context.terms.load();
         let room = table.room(terms.quota.total_bytes);
         let tenth = (terms.is_fair && table.used + charge > fair_share::ceiling(room, room)).then_some(room / 10);
-        let Some(limit) = terms.subject_bytes.filter(|_| origin.subject.is_some()).into_iter().chain(tenth).min()
-        else {
+        let Some(limit) = terms.quota_of(origin.subject.as_ref()).into_iter().chain(tenth).min() else {
             return false;
         };
         self.censuses.last().is_none()

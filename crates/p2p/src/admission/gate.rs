@@ -160,8 +160,12 @@ impl Gate {
             // The boxes keep the task of an idle connection small.
             let found = Box::pin(self.decide(&connection, held, is_doubted)).await;
             let served = found.ok().filter(|found| self.is_required && found.services.has(Service::P2p));
-            if let Some(Admitted { subject, .. }) = served.filter(|served| Some(served.subject) != counted) {
-                match self.count(&connection, subject) {
+            let limit = |admitted: Admitted| admitted.limits[Service::P2p as usize].connections();
+            if let Some((subject, most)) = served.map(|served| (served.subject, limit(served)))
+                && (Some(subject), most) != (counted, held.and_then(limit))
+            {
+                _permit = None;
+                match self.count(&connection, subject, most) {
                     Ok(permit) => _permit = Some(permit),
                     Err(refusal) => {
                         self.context.metrics.refuse(&self.context.metrics.p2p.connections_refused, &refusal, None);
@@ -223,8 +227,15 @@ impl Gate {
         let read = |record: Option<SharedRecord>| {
             let (record, now) = (record?, time::now());
             let pass = Pass::decode(&record, |signer, posted| self.is_withdrawn(signer, posted))?;
-            let (Pass { subject, signers, .. }, posted) = (pass, Millis(record.version));
-            Some(Admitted { subject, services: pass.services(now), until: pass.next_expiry(now)?, signers, posted })
+            let (Pass { subject, signers, limits, .. }, posted) = (pass, Millis(record.version));
+            Some(Admitted {
+                subject,
+                services: pass.services(now),
+                until: pass.next_expiry(now)?,
+                signers,
+                limits,
+                posted,
+            })
         };
         let had = |service: &Service| held.is_some_and(|held| held.services.has(*service));
         let suffices = |found: Admitted| Service::ALL.into_iter().filter(had).all(|of| found.services.has(of));
@@ -247,12 +258,17 @@ impl Gate {
             && self.total_lookups.check(AddressKey::OVERFLOW).is_ok()
     }
 
-    /// Counts a connection for its subject, and no longer for its address.
-    fn count(&self, connection: &Connection, subject: DigestKey) -> Result<Permit<DigestKey>, ConnectionRefusal> {
+    /// Counts a connection for its subject, and no longer for its address. `most` is the limit of its token.
+    fn count(
+        &self,
+        connection: &Connection,
+        subject: DigestKey,
+        most: Option<usize>,
+    ) -> Result<Permit<DigestKey>, ConnectionRefusal> {
         self.limits.request(AddressKey::of_subject(subject.0)).map_err(|_| ConnectionRefusal::AddressRate)?;
         connection.limit_key().into_iter().for_each(|key| self.limits.refund_request(key));
         connection.permit.lock().iter_mut().for_each(|permit| permit.keep_only(&admission::Connections::All));
-        let most = self.subject_connections.load(Ordering::Relaxed);
+        let most = most.unwrap_or_else(|| self.subject_connections.load(Ordering::Relaxed));
         self.subjects.take_one(subject, most).ok_or(ConnectionRefusal::SubjectFull)
     }
 }

@@ -18,6 +18,7 @@ use waystation_platform::time;
 use waystation_runtime::supervisor::Supervisor;
 use waystation_security::limiter::DigestKey;
 use waystation_security::signer::{IsWithdrawn, Signer};
+use waystation_security::subject_limits::SubjectLimits;
 use waystation_store::StoreError;
 
 /// Most passes for each connection that a subject, and a node, may have. A browser has a new id on each visit.
@@ -52,6 +53,8 @@ pub struct Poster {
     pub subject: DigestKey,
     /// The services for which the token is good.
     pub services: ServiceSet,
+    /// The limits that the token sets.
+    pub limits: SubjectLimits,
     /// The token's expiry.
     pub expires: Millis,
     /// The token's key.
@@ -95,7 +98,7 @@ impl Passes {
         &self,
         peer: PeerId,
         is_signed: bool,
-        Poster { subject, services, expires, signer }: Poster,
+        Poster { subject, services, limits, expires, signer }: Poster,
         subject_connections: usize,
     ) -> Result<Millis, PassRefusal> {
         let id = peer.to_base58();
@@ -113,9 +116,9 @@ impl Passes {
             _ => return Err(PassRefusal::Unavailable),
         };
         let expires = expires.min(now.plus(MAX_LIFETIME));
-        let mut pass = own.unwrap_or(Pass { subject, until: Default::default(), signers: Default::default() });
+        let mut pass = own.unwrap_or(Pass::new(subject));
         for service in Service::ALL.into_iter().filter(|service| services.has(*service)) {
-            pass.allow(service, expires, signer);
+            pass.allow(service, expires, signer, limits);
         }
         let record = pass.encode(&peer, known.as_ref(), now);
         if own.is_none() {

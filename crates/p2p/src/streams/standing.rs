@@ -7,6 +7,7 @@ use waystation_domain::clock::Millis;
 use waystation_observe::refusals;
 use waystation_security::limiter::DigestKey;
 use waystation_security::signer::Signer;
+use waystation_security::subject_limits::SubjectLimits;
 
 refusals! {
     /// Why a peer may not use a service.
@@ -29,6 +30,8 @@ pub struct Admitted {
     pub until: Millis,
     /// The key of the token for each of [`Service::ALL`].
     pub signers: [Signer; Service::ALL.len()],
+    /// The limits of each of these tokens.
+    pub limits: [SubjectLimits; Service::ALL.len()],
     /// When the last of these tokens was posted.
     pub posted: Millis,
 }

@@ -77,6 +77,18 @@ fn a_user_has_one_bandwidth_each_way_for_all_allocations() {
 }
 
 #[test]
+fn the_bandwidth_in_a_user_name_replaces_the_setting() {
+    for (setting, own, passed) in [(1000, 1_000_000, 2), (0, 1000, 1)] {
+        let mut node = Node::with(|settings| settings.config.user_rate = NonZeroU32::new(setting));
+        let user = User::new(&format!("{};turn_bytes_per_second={own}", "a".repeat(32)), 1);
+        node.allocate(&user);
+        node.bind(&user, 0x4000, peer(1));
+        let sent = [(); 2].map(|()| node.receive(&user, &on_channel(0x4000, &[0; 60_000])).len());
+        assert_eq!(sent.iter().sum::<usize>(), passed);
+    }
+}
+
+#[test]
 fn a_new_allocation_does_not_refill_the_bandwidth_of_its_user() {
     let mut node = Node::with(|settings| settings.config.user_rate = NonZeroU32::new(1000));
     let alice = User::new("alice", 1);

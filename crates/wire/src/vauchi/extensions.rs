@@ -93,6 +93,10 @@ pub enum Reason {
     MailboxFull,
     /// The sender has filled its share of the mailbox.
     SenderShare,
+    /// The blobs that the token's user has sent fill its storage quota.
+    SubjectQuota,
+    /// The operator has blocked the recipient's key without an end.
+    RecipientGone,
     /// The frame or its contents exceed a limit.
     TooLarge,
     /// The frame cannot be decoded, or one of its fields is invalid.
@@ -137,6 +141,8 @@ impl Reason {
             Self::NodeFull => "node_full",
             Self::MailboxFull => "mailbox_full",
             Self::SenderShare => "sender_share",
+            Self::SubjectQuota => "subject_quota",
+            Self::RecipientGone => "recipient_gone",
             Self::TooLarge => "too_large",
             Self::Malformed => "malformed",
             Self::Unsupported => "unsupported",
@@ -183,7 +189,9 @@ impl Failure {
 impl From<Reason> for Failure {
     fn from(reason: Reason) -> Self {
         // The length of an outage is unknown, but a failover or a reconnect between nodes takes about a second.
-        Self { reason, retry_after: (reason == Reason::Unavailable).then_some(Duration::from_secs(1)) }
+        // Clients that do not know the reason for a full quota learn only from this time that waiting helps.
+        let may_pass = matches!(reason, Reason::Unavailable | Reason::SubjectQuota);
+        Self { reason, retry_after: may_pass.then_some(Duration::from_secs(1)) }
     }
 }
 

@@ -83,7 +83,7 @@ async fn requests_past_the_fixed_limits_are_refused() {
 #[tokio::test]
 async fn a_file_counts_against_its_subject_and_leaves_the_end_of_the_store_to_others() {
     for (limit, reason) in
-        [("RELAY_SUBJECT_MAX_STORAGE_BYTES", "sender_share"), ("RELAY_MAX_STORAGE_BYTES", "node_full")]
+        [("RELAY_SUBJECT_MAX_STORAGE_BYTES", "subject_quota"), ("RELAY_MAX_STORAGE_BYTES", "node_full")]
     {
         let node = TestNode::start(&[SECRET, (limit, "1MiB")]).await;
         let connect = async |subject, seed| {

@@ -33,6 +33,7 @@ async fn expired() -> Guarded {
         signers: Signers::new(&Policy::new(&config), &[None]),
         requests: KeyedLimiter::per_minute(config.subject_rate, 10),
         messages: Arc::new(KeyedLimiter::per_minute(config.subject_message_rate, 10)),
+        extra_messages: KeyedLimiter::per_minute(NonZeroU32::MIN, 10),
         connections: Quota::default(),
         max_connections: 1.into(),
         peers: None,

@@ -41,15 +41,16 @@ fn connection(host: u8) -> Arc<Connection> {
 
 /// Stores a pass without announcing it.
 async fn store_pass(gate: &Gate, connection: &Connection) {
-    let pass = Pass { subject: SUBJECT, until: [time::now().plus(Duration::from_hours(1)); 4], signers: SIGNERS };
+    let pass = Pass { until: [time::now().plus(Duration::from_hours(1)); 4], signers: SIGNERS, ..Pass::new(SUBJECT) };
     gate.context.cluster.records.merge(&pass.encode(&connection.peer, None, time::now())).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
 async fn without_an_answer_a_stranger_is_refused_for_now_and_an_expired_peer_stays_for_a_while() {
     let (silent, answering, peer) = (gate((memory(), Silent)).await, gate(memory()).await, connection(1));
-    let services = ServiceSet::of(|_| true);
-    let held = |until| Some(Admitted { subject: SUBJECT, services, until, signers: SIGNERS, posted: Millis(0) });
+    let (services, limits) = (ServiceSet::of(|_| true), Default::default());
+    let held =
+        |until| Some(Admitted { subject: SUBJECT, services, until, signers: SIGNERS, limits, posted: Millis(0) });
     assert_eq!(silent.admit(&peer, Service::P2p).await.err(), Some(NotAdmitted::Unavailable));
     assert_eq!(silent.decide(&peer, held(time::now()), false).await.err(), None);
     let long_ago = Millis(time::now().0 - MAX_OVERSTAY.as_secs() * 1000);
