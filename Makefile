@@ -171,7 +171,7 @@ release-test: ## test the release steps against a local registry (needs root)
 	tests/release/run.sh
 
 ##@ Long tests and benchmarks
-.PHONY: simulate nemesis disasters soak crowd overload fill upgrade client-upgrade image-test fuzz performance bench client-bench attachment-bench
+.PHONY: simulate nemesis disasters soak crowd overload fill upgrade client-upgrade image-test fuzz performance users-bench bench client-bench attachment-bench
 
 simulate: compilers ## search clusters in simulated time for faults, or replay SEED (see crates/simulation/README.md)
 	cargo run --profile simulation -p waystation-simulation --example simulate -- \
@@ -215,6 +215,9 @@ fuzz: compilers ## test every parser with libFuzzer (FUZZ_SECONDS)
 
 performance: $(OPTIMISED) ## measure the figures of docs/performance.md and write them there, as root (PERFORMANCE_OPTIONS)
 	$(WITH_OPTIMISED) $(PYTHON) tests.performance $(PERFORMANCE_OPTIONS)
+
+users-bench: $(OPTIMISED) ## compare the CPU time of admin inspect among few and many users (USERS_OPTIONS)
+	$(WITH_OPTIMISED) $(PYTHON) tests.performance.users $(USERS_OPTIONS)
 
 bench: $(OPTIMISED) ## run one of the benchmarks in benches/ (BENCH)
 	$(WITH_OPTIMISED) cargo bench -p waystation-benches --bench $(BENCH)

@@ -80,7 +80,7 @@ impl Service {
         Ok(self.store_everywhere(Request::Block, &record).await)
     }
 
-    fn block_info(&self, target: Target, block: StoredBlock, reveal: bool) -> BlockInfo {
+    pub(super) fn block_info(&self, target: Target, block: StoredBlock, reveal: bool) -> BlockInfo {
         let addresses = self.parts.cluster.addresses();
         let may_be_plain = block.kind == SENDER && !block.name.is_empty();
         let hash = if may_be_plain { hex::encode(concealed(target, addresses).0) } else { hash_of(target, addresses) };

@@ -38,6 +38,9 @@ impl Client {
         let host = text.split('/').next().unwrap_or_default();
         let is_network = host.parse::<IpAddr>().is_ok()
             || (host.contains('.') && host.chars().all(|letter| "0123456789.:*".contains(letter)));
+        if prefixed.is_none() {
+            check_whole(text)?;
+        }
         let found = match prefixed.or(is_network.then_some(("network", text))) {
             Some((kind, name)) => Self::of(kind, name),
             None => KINDS.into_iter().find_map(|kind| Self::of(kind, text)),
@@ -90,6 +93,21 @@ impl Client {
         let digest = self.key().map(|key| DigestKey::of_key(&key)).or(digest_of(self.target));
         digest.map(|digest| SenderKey(digest.0)).ok_or_else(several)
     }
+}
+
+/// Refuses what is evidently a part of a hash or a key. Any text can be a subject, so it would be accepted as one, and
+/// match nobody. Decimal numbers pass, and so do the lengths of MongoDB's ids and of SHA-1, which are common subjects.
+pub(super) fn check_whole(text: &str) -> Result<(), Status> {
+    let digits = text.replace("...", "").replace('…', "");
+    let has_odd_length = (8..64).contains(&digits.len()) && ![24, 32, 40].contains(&digits.len());
+    let is_shortened = digits.len() < text.len() || (has_odd_length && digits.contains(char::is_alphabetic));
+    if is_shortened && digits.chars().all(|digit| digit.is_ascii_hexdigit()) {
+        return Err(Status::invalid_argument(
+            "this looks like a shortened hash: give all 32 digits of a sender's hash, or all 64 of a key. If it is a \
+             subject, write subject: before it",
+        ));
+    }
+    Ok(())
 }
 
 /// Returns the hash by which lists and logs show a target. For a single client, this is its sender hash.
@@ -193,6 +211,19 @@ mod tests {
         assert_ne!(user_hash(&lower[..32]), lower[..32]);
         for text in ["", "192.0.2.0/33", "192.0.2.*", "192.0.2.1:80", "key:alice", &"x".repeat(257)] {
             assert!(Client::parse(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_shortened_hash_is_no_subject_unless_its_prefix_says_so() {
+        let key = "5f3a".repeat(16);
+        let dotted = [format!("{}…", &key[..4]), format!("{}...{}", &key[..20], &key[..4])];
+        for text in [8, 12, 16, 31, 33, 63].map(|digits| key[..digits].to_owned()).iter().chain(&dotted) {
+            assert!(Client::parse(text).unwrap_err().message().contains("shortened"), "{text}");
+            assert_eq!(Client::parse(&format!("subject:{text}")).unwrap().kind, "subject");
+        }
+        for subject in ["ada", "108204268033311374519", &key[..24], &key[..40], "5f3a5f3a-5f3a"] {
+            assert_eq!(Client::parse(subject).unwrap().kind, "subject");
         }
     }
 

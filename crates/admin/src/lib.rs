@@ -9,6 +9,7 @@
 //! | `sessions`, `allocations` | the same of calls that list and end what clients have |
 //! | `nodes`, `vitals` | the same of calls that ask other nodes, and this node's answers to theirs |
 //! | `senders`, `blocks`, `erase`, `compact` | the same of calls for incidents and erasure, which act on all nodes |
+//! | `inspect/` | gathers what all regions have for one user |
 //! | `release`, `regions` | releases a name; passes commands to federated clusters, and carries out theirs |
 //! | `address_keys` | exchanges the keys of the digests of addresses with federated clusters |
 //! | `client` | reads the keys, subjects and networks that operators name |
@@ -33,6 +34,7 @@ mod drain;
 mod erase;
 mod gate;
 mod idle;
+mod inspect;
 mod listener;
 mod members;
 pub mod names;

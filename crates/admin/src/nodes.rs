@@ -138,6 +138,7 @@ impl Service {
                 Request::Block(record) | Request::Release(record) => {
                     self.parts.cluster.records.merge(&Message::decode(record)?).await.map(|_| Vec::new())?
                 }
+                Request::Inspect(query) => self.inspect_node(&Message::decode(query)?).await.encode_to_vec(),
                 Request::AddressKeys(_) => anyhow::bail!("this query is only for federated clusters"),
                 Request::ReloadConfig(_) => {
                     self.parts.settings.reload().await.map_err(anyhow::Error::msg)?.encode_to_vec()

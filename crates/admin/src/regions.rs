@@ -56,6 +56,10 @@ impl Service {
                 ensure!(is_listed, NOT_LISTED);
                 return Ok(self.add_address_keys(&Vec::decode(keys)?).await?.encode_to_vec());
             }
+            Some(Request::Inspect(query)) => {
+                ensure!(is_listed, NOT_LISTED);
+                return Ok(self.inspect_for_region(Message::decode(query)?).await?.encode_to_vec());
+            }
             _ => bail!(UNKNOWN_QUERY),
         };
         ensure!(is_listed, NOT_LISTED);

@@ -16,7 +16,7 @@ use super::gate::{MAX_RECORDED_CALLS, OnHangUp};
 use super::idle::Connections;
 use super::proto::*;
 use super::settings::check_filter;
-use super::{AdminParts, ResponseStream, allocations, dismiss, sessions};
+use super::{AdminParts, ResponseStream, allocations, dismiss, inspect, sessions};
 
 /// The gRPC service of the admin port.
 pub(super) struct Service {
@@ -171,6 +171,9 @@ calls! { |this, caller, request|
 
     #[ListMailboxes, Reader]
     async fn list_mailboxes(ListMailboxesRequest) -> ListMailboxesResponse { Ok(this.mailboxes(&request).await) }
+
+    #[Inspect, Operator(inspect::describe(&request)), failures]
+    async fn inspect(InspectRequest) -> InspectResponse { this.inspect_user(&request).await }
 
     #[PurgeMailbox, change(sessions::mailbox(&request).map(|(_, what)| what)), failures]
     async fn purge_mailbox(PurgeMailboxRequest) -> PurgeMailboxResponse { this.empty_mailbox(&request).await }

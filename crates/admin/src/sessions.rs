@@ -156,7 +156,7 @@ impl Service {
         }
     }
 
-    fn session(&self, service: proto::Service, info: SessionInfo, reveal: bool) -> Session {
+    pub(super) fn session(&self, service: proto::Service, info: SessionInfo, reveal: bool) -> Session {
         let name = |name: String| if reveal || name.is_empty() { name } else { self.pseudonym(&name) };
         Session {
             id: session_id(service, info.number, &self.suffix),

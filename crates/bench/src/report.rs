@@ -8,6 +8,7 @@ use serde::Serialize;
 use super::error::BenchError;
 use super::histogram::Histogram;
 use super::process::{Usage, usage_of_all};
+use waystation_domain::text::counted;
 
 /// Latency of round trips in microseconds, right to three significant digits.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
@@ -140,9 +141,10 @@ impl LoadReport {
 impl fmt::Display for LoadReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { vaults, in_flight, payload_bytes, seconds, latency, .. } = self;
+        let [vaults, agents] = ["vaults", "agents"].map(|noun| counted(vaults, noun));
         writeln!(
             f,
-            "{vaults} vaults, {vaults} agents with {in_flight} in flight each, {payload_bytes} byte payloads, {seconds:.1} s"
+            "{vaults}, {agents} with {in_flight} in flight each, {payload_bytes} byte payloads, {seconds:.1} s"
         )?;
         writeln!(f, "round trips: {} ({:.0} per second)", self.round_trips, self.per_second())?;
         let Latency { p50_us, p90_us, p99_us, max_us } = latency;
@@ -200,7 +202,8 @@ impl IdleReport {
 impl fmt::Display for IdleReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { asked, open, lost, opening_seconds, held_seconds, .. } = self;
-        writeln!(f, "{open} of {asked} connections opened in {opening_seconds:.1} s, held {held_seconds:.1} s")?;
+        let asked = counted(asked, "connections");
+        writeln!(f, "{open} of {asked} opened in {opening_seconds:.1} s, held {held_seconds:.1} s")?;
         writeln!(f, "lost: {lost}")?;
         writeln!(f, "heartbeats answered: {}", self.heartbeats_answered)?;
         write_counts(f, "refused", &self.refused)?;

@@ -1,5 +1,6 @@
 //! `MailboxService`: creates and starts the parts of the service, and passes calls of other modules to them.
 
+mod inspect;
 mod moves;
 
 use std::collections::HashSet;

@@ -78,11 +78,17 @@ impl Connections {
     /// The connections of a peer, oldest first.
     #[must_use]
     pub fn of_peer(&self, peer: &PeerId) -> Vec<Arc<Connection>> {
+        self.list_of(peer).into_iter().map(|open| open.connection).collect()
+    }
+
+    /// The same as operators see them.
+    #[must_use]
+    pub fn list_of(&self, peer: &PeerId) -> Vec<OpenConnection> {
         let hash = self.hash(peer);
         let all = self.all.lock();
         let numbers = all.by_peer.range((hash, 0)..=(hash, u64::MAX)).map(|(_, number)| number);
-        let connections = numbers.filter_map(|number| all.by_number.get(number)).map(|open| &open.connection);
-        connections.filter(|connection| connection.peer == *peer).cloned().collect()
+        let connections = numbers.filter_map(|number| all.by_number.get(number));
+        connections.filter(|open| open.connection.peer == *peer).cloned().collect()
     }
 
     /// Has the swarm close a connection.

@@ -227,7 +227,18 @@ impl Host {
     /// Lists the open connections. They are not split into parts, so `page.part` is ignored.
     #[must_use]
     pub fn sessions(&self, page: PageQuery) -> Vec<SessionInfo> {
-        let info = |OpenConnection { number, connection, since }| SessionInfo {
+        self.protocols.connections.list(page).into_iter().map(|open| self.session(open)).collect()
+    }
+
+    /// Lists the connections of the peer with this id.
+    #[must_use]
+    pub fn sessions_of(&self, peer: &str) -> Vec<SessionInfo> {
+        let connections = peer.parse().map(|peer| self.protocols.connections.list_of(&peer)).unwrap_or_default();
+        connections.into_iter().map(|open| self.session(open)).collect()
+    }
+
+    fn session(&self, OpenConnection { number, connection, since }: OpenConnection) -> SessionInfo {
+        SessionInfo {
             number,
             name: connection.peer.to_base58(),
             mailbox: String::new(),
@@ -239,8 +250,7 @@ impl Host {
             idle: None,
             queued: 0,
             relayed: Some(self.protocols.circuits.usage(&connection)),
-        };
-        self.protocols.connections.list(page).into_iter().map(info).collect()
+        }
     }
 
     /// Closes a connection. Returns false if no connection has this number, or too many wait to be closed.

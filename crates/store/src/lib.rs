@@ -135,7 +135,7 @@ pub use mailboxes::{
     Acked, AgeCursor, CopyState, ForwardResult, ForwardedBlob, ForwardingEntry, Import, MAX_BODY_BYTES,
     MAX_DESTINATION_BYTES, MAX_HEADER_BYTES, MAX_MESSAGES, MAX_PAGE_BLOB_BYTES, MAX_PAGE_BLOBS, MAX_RECEIPT_BYTES,
     MAX_SWEEP_STEP, MAX_TOMBSTONES, MAX_USAGE_ENTRIES, Mailboxes, MessageState, Moment, NewBlob, OldestPage, Page,
-    PageLimit, Put, SWEEP_STEP, SenderPage, SentPage, StoredBlob, Sweep, Tail, TombstonePage, TransferBlob,
+    PageLimit, Put, SWEEP_STEP, SenderPage, SentPage, StoredBlob, Summary, Sweep, Tail, TombstonePage, TransferBlob,
     UsageCursor, UsagePage,
 };
 #[cfg(feature = "testing")]

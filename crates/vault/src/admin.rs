@@ -40,6 +40,21 @@ impl VaultService {
         found.map(|(number, vault, epoch, outbox)| info(number, &vault, epoch, outbox.as_ref(), true)).collect()
     }
 
+    /// The sessions of one vault at this node.
+    #[must_use]
+    pub fn sessions_of(&self, vault: &str) -> Vec<SessionInfo> {
+        let id = VaultId::from(vault);
+        let mut found: Vec<_> = self.parts.session_mode.with(|table, _| {
+            let sockets = table.vaults.registered_as(vault);
+            sockets.map(|(number, epoch, outbox)| info(number, &id, epoch, Some(outbox), false)).collect()
+        });
+        if let Some(state) = self.parts.vaults.get(vault) {
+            let shown = |session: &Session| info(session.number, &id, session.epoch, session.outbox.as_ref(), true);
+            found.extend(state.lock().sessions().map(shown));
+        }
+        found
+    }
+
     /// Ends the sessions of blocked keys, and has each connection check its subject and its address.
     pub fn end_blocked(&self) {
         self.parts.context.alarm.wake();

@@ -9,6 +9,7 @@ use super::print::{bytes, duration, flag};
 use waystation_admin::names::label;
 use waystation_admin::proto::end_allocations_request::Which;
 use waystation_admin::proto::{Allocation, EndAllocationsRequest, ListAllocationsRequest};
+use waystation_domain::text::counted;
 
 const HEADINGS: [&str; 8] = ["relayed", "user", "from", "over", "expires in", "in use", "to peers", "to client"];
 
@@ -28,7 +29,7 @@ impl AdminCli {
     pub(super) async fn end_allocations(&mut self, which: EndArgs) -> anyhow::Result<()> {
         let which = which.user.map(Which::User).or(which.relayed.map(Which::Relayed));
         let ended = self.client.end_allocations(EndAllocationsRequest { which }).await?;
-        self.print(ended.get_ref(), || format!("ended {} allocations", ended.get_ref().ended))
+        self.print(ended.get_ref(), || format!("ended {}", counted(ended.get_ref().ended, "allocations")))
     }
 }
 

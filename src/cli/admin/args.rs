@@ -143,6 +143,19 @@ pub(super) enum Call {
         #[arg(long)]
         fresh: bool,
     },
+    /// Show one user in all regions: keys, sessions, waiting and sent blobs, pushes, refusals and blocks.
+    ///
+    /// Changes nothing. Exits with code 1 if a node, a store or a region has not answered.
+    Inspect {
+        /// The id of a mailbox, a vault or a libp2p peer, or the subject of a token
+        id: String,
+        /// A sender whose messages the user misses, by its key or its subject
+        #[arg(long, value_name = "SENDER")]
+        from: Option<String>,
+        /// Count what the user has sent in large stores too, which then read the counts of all their mailboxes
+        #[arg(long)]
+        count_sent: bool,
+    },
     /// List the senders that store and send most, on all nodes.
     Senders {
         /// Show subjects, keys and addresses

@@ -13,6 +13,7 @@ use waystation_admin::names::label;
 use waystation_admin::proto::{
     AddPeerRequest, ListConflictsRequest, ListPeersRequest, Peer, PeerState, RemovePeerRequest, WatchPeersRequest,
 };
+use waystation_domain::text::counted;
 use waystation_shell::process::is_output_closed;
 
 const HEADINGS: [&str; 10] =
@@ -60,8 +61,9 @@ impl AdminCli {
                 let removed = self.client.remove_peer(RemovePeerRequest { url }).await?;
                 if let blobs @ 1.. = removed.get_ref().offloaded_blobs {
                     let warning = format!(
-                        "warning: up to {blobs} blobs were offloaded to that cluster, and recipients no longer get them \
-                         here. `peers add` brings them back in reach; `drain --evacuate` at its last node moves them back"
+                        "warning: that cluster has up to {} offloaded from here, which recipients no longer get here. \
+                         `peers add` undoes that; `drain --evacuate` at its last node moves everything back",
+                        counted(blobs, "blobs")
                     );
                     // Nobody may read standard error.
                     let _ = writeln!(std::io::stderr(), "{warning}");
@@ -83,7 +85,7 @@ fn remarks(cluster: &Peer) -> Vec<String> {
     let mut lines: Vec<_> =
         cluster.problems.iter().map(|one| format!("problem {}: {}", one.kind, one.detail)).collect();
     if cluster.problems_left_out > 0 {
-        lines.push(format!("and {} more problems", cluster.problems_left_out));
+        lines.push(format!("and {}", counted(cluster.problems_left_out, "more problems")));
     }
     lines.extend(cluster.warnings.iter().map(|warning| format!("warning: {warning}")));
     lines

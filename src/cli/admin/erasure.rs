@@ -9,6 +9,7 @@ use super::{AdminCli, undone};
 use waystation_admin::proto::purge_mailbox_request::Mailbox;
 use waystation_admin::proto::{CompactRequest, EraseRequest, PurgeMailboxRequest};
 use waystation_admin::user_hash;
+use waystation_domain::text::counted;
 
 pub(super) fn print_hash(id: &str, json: bool) -> anyhow::Result<()> {
     say!("{}", if json { serde_json::json!({ "hash": user_hash(id) }).to_string() } else { user_hash(id) });
@@ -18,9 +19,10 @@ pub(super) fn print_hash(id: &str, json: bool) -> anyhow::Result<()> {
 impl AdminCli {
     pub(super) async fn erase(&mut self, id: String, ignore_not_found: bool) -> anyhow::Result<()> {
         let answer = self.client.erase(EraseRequest { id }).await?.into_inner();
+        let blobs = counted(answer.blobs, "blobs");
         self.print(&answer, || match answer.names {
-            0 => format!("erased {} blobs; no key is bound to this id", answer.blobs),
-            names => format!("erased {} blobs, and the records of {names} names", answer.blobs),
+            0 => format!("erased {blobs}; no key is bound to this id"),
+            names => format!("erased {blobs}, and the records of {}", counted(names, "names")),
         })?;
         undone::check_nodes(&answer.failures, "these nodes and regions erase the user as soon as they can be reached")?;
         undone::check_found(
@@ -33,7 +35,7 @@ impl AdminCli {
         let named = which.routing_id.map(Mailbox::RoutingId).or(which.hash.map(Mailbox::Hash));
         let mailbox = Some(named.context("name a mailbox")?);
         let answer = self.client.purge_mailbox(PurgeMailboxRequest { mailbox }).await?.into_inner();
-        self.print(&answer, || format!("deleted {} blobs", answer.deleted))?;
+        self.print(&answer, || format!("deleted {}", counted(answer.deleted, "blobs")))?;
         undone::check_nodes(
             &answer.failures,
             "these nodes and regions purge the mailbox as soon as they can be reached",

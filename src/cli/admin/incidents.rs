@@ -10,6 +10,7 @@ use waystation_admin::proto::{
     UnblockRequest,
 };
 use waystation_domain::clock::Millis;
+use waystation_domain::text::counted;
 use waystation_platform::time;
 
 const UNCONFIRMED: &str = "these nodes and regions have not confirmed the change, and get it as soon as they can";
@@ -26,11 +27,11 @@ impl AdminCli {
                 sender.hash.clone(),
                 match sender.senders {
                     0 => sender.kind.clone(),
-                    senders => format!("{} of {senders} senders", sender.kind),
+                    senders => format!("{} of {}", sender.kind, counted(senders, "senders")),
                 },
                 sender.stored_blobs.to_string(),
                 bytes(sender.stored_bytes),
-                format!("{} in {} blobs", bytes(sender.sent_bytes), sender.sent_blobs),
+                format!("{} in {}", bytes(sender.sent_bytes), counted(sender.sent_blobs, "blobs")),
                 flag(sender.blocked),
                 sender.name.clone(),
                 sender.address.clone(),
@@ -84,7 +85,7 @@ impl AdminCli {
         let mut reports = self.client.purge_sender(PurgeSenderRequest { sender, dry_run }).await?.into_inner();
         let (bar, verb) = (self.bar("{spinner} {msg}"), if dry_run { "would delete" } else { "deleted" });
         while let Some(report) = reports.message().await? {
-            let text = format!("{verb} {} blobs, {}", report.blobs, bytes(report.bytes));
+            let text = format!("{verb} {}, {}", counted(report.blobs, "blobs"), bytes(report.bytes));
             if report.done {
                 bar.finish_and_clear();
                 self.print(&report, || text)?;
@@ -99,7 +100,7 @@ impl AdminCli {
 }
 
 /// Describes how much longer a block lasts.
-fn remaining_time(block: &BlockInfo) -> String {
+pub(super) fn remaining_time(block: &BlockInfo) -> String {
     match block.until_ms {
         0 => "until it is unblocked".to_owned(),
         until => format!("for {}", duration(Millis(until).since(time::now()))),

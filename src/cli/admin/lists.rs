@@ -8,6 +8,7 @@ use waystation_admin::proto::{
     GetConfigRequest, ListBackupsRequest, ListMailboxesRequest, ListMembersRequest, ListSessionsRequest,
     ListTasksRequest, Member, Service, Session, Setting,
 };
+use waystation_domain::text::counted;
 
 /// Items requested in one page.
 const PAGE: usize = 1000;
@@ -70,7 +71,7 @@ impl AdminCli {
             (0, _) => say!("not counted yet: ask again"),
             (at, counting) => {
                 let anew = if counting { "; being counted anew" } else { "" };
-                say!("of {} mailboxes that hold something, as of {} ago{anew}", answer.counted, ago(at));
+                say!("of {} with blobs, as of {} ago{anew}", counted(answer.counted, "mailboxes"), ago(at));
                 if let Some(attachments) = answer.attachments.filter(|attachments| attachments.count > 0) {
                     say!("and besides them {}", super::status::describe_attachments(attachments));
                 }

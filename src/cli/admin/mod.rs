@@ -11,6 +11,7 @@ mod connect;
 mod erasure;
 mod errors;
 mod incidents;
+mod inspect;
 mod lists;
 mod print;
 mod problems;
@@ -32,8 +33,8 @@ pub use verification::VerifyDisplay;
 use self::args::{AllocationsChange, BackupsCommand, Call, PurgeArgs};
 use self::unknown::Counts;
 use waystation_admin::proto::{
-    DeleteBackupRequest, DisconnectSessionRequest, DrainRequest, GetLogFilterRequest, OffloadNowRequest,
-    ReloadConfigRequest, SetLogFilterRequest, UndrainRequest,
+    DeleteBackupRequest, DisconnectSessionRequest, DrainRequest, GetLogFilterRequest, InspectRequest,
+    OffloadNowRequest, ReloadConfigRequest, SetLogFilterRequest, UndrainRequest,
 };
 
 /// Runs the command and prints its result.
@@ -73,6 +74,9 @@ impl AdminCli {
                 self.print(ended.get_ref(), || "disconnected".to_owned())
             }
             Call::Mailboxes { limit, fresh } => self.mailboxes(limit, fresh).await,
+            Call::Inspect { id, from, count_sent } => {
+                self.inspect(InspectRequest { id, from: from.unwrap_or_default(), count_sent }).await
+            }
             Call::Senders { reveal_ids, limit } => self.senders(reveal_ids, limit).await,
             Call::Block { client, duration } => self.block(client.target(), duration).await,
             Call::Unblock(client) => self.unblock(client.target()).await,

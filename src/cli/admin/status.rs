@@ -13,6 +13,7 @@ use waystation_admin::proto::{
     Attachments, ClusterStatusRequest, ClusterStatusResponse, ListMetricsRequest, ListProblemsRequest, MoveIn,
     NodeMetrics, NodeStatusRequest, NodeStatusResponse, Phase,
 };
+use waystation_domain::text::{counted, counted_doing};
 
 /// The gauge that is 1 while a node can use its database. The console reads it too.
 pub const DATABASE_UP: &str = "waystation_postgres_up";
@@ -54,7 +55,7 @@ impl AdminCli {
 fn describe_database(id: &str, nodes: &[&NodeMetrics]) -> String {
     let is_up = |node: &NodeMetrics| node.values.get(DATABASE_UP) == Some(&1.0);
     let state = match nodes.iter().find(|node| is_up(node)) {
-        Some(node) => node.values.get(BLOBS).map_or("up".to_owned(), |blobs| format!("{blobs} blobs wait")),
+        Some(node) => node.values.get(BLOBS).map_or("up".to_owned(), |blobs| counted_doing(blobs, "blobs", "wait")),
         None => "unavailable".to_owned(),
     };
     let names: Vec<_> = nodes.iter().map(|node| node.node_id.as_str()).collect();
@@ -62,8 +63,7 @@ fn describe_database(id: &str, nodes: &[&NodeMetrics]) -> String {
 }
 
 pub(super) fn describe_attachments(attachments: Attachments) -> String {
-    let plural = if attachments.count == 1 { "" } else { "s" };
-    format!("{} in {} attachment{plural}", bytes(attachments.bytes), attachments.count)
+    format!("{} in {}", bytes(attachments.bytes), counted(attachments.count, "attachments"))
 }
 
 type Lines = Vec<(&'static str, String)>;
@@ -74,23 +74,30 @@ fn node_lines(node: &NodeStatusResponse) -> Lines {
         (phase, _) => label(phase.as_str_name(), "PHASE_"),
     };
     let known = |field, text: String| (!node.unknown().contains(&field)).then_some(text);
-    let waiting = known("blobs", format!("{} blobs wait", node.blobs));
+    let waiting = known("blobs", counted_doing(node.blobs, "blobs", "wait"));
     let waiting = waiting.as_deref().unwrap_or("number of waiting blobs unknown");
     let stored = known("blob_bytes", bytes(node.blob_bytes)).unwrap_or_else(|| "unknown".to_owned());
     let quota = format!(" of {}", bytes(node.blob_bytes_max));
     let attached = node.attachments.filter(|attached| attached.count > 0);
     let attached =
         attached.map(|attached| format!(", of which {}", describe_attachments(attached))).unwrap_or_default();
-    let NodeStatusResponse { p2p_connections, reservations, circuits, .. } = node;
+    let peers = [
+        (node.p2p_connections, "libp2p connections"),
+        (node.reservations, "reservations"),
+        (node.circuits, "circuits"),
+    ];
     vec![
         ("node", format!("{} {}, {state}", node.node_id, node.version)),
         ("up for", duration(Duration::from_secs(node.uptime_secs))),
-        ("clients at", format!("{}, {} WebSockets", node.listen, node.websockets)),
+        ("clients at", format!("{}, {}", node.listen, counted(node.websockets, "WebSockets"))),
         ("admission", node.admission.clone()),
-        ("vaults", format!("{}, {} requests wait for a response", node.vaults, node.pending_requests)),
-        ("mailboxes", format!("{} sessions, {waiting}", node.mailbox_sessions)),
-        ("peers", format!("{p2p_connections} libp2p connections, {reservations} reservations, {circuits} circuits")),
-        ("turn", format!("{} allocations, {} in use", node.allocations, node.allocations_in_use)),
+        (
+            "vaults",
+            format!("{}, {} for a response", node.vaults, counted_doing(node.pending_requests, "requests", "wait")),
+        ),
+        ("mailboxes", format!("{}, {waiting}", counted(node.mailbox_sessions, "sessions"))),
+        ("peers", peers.map(|(number, noun)| counted(number, noun)).join(", ")),
+        ("turn", format!("{}, {} in use", counted(node.allocations, "allocations"), node.allocations_in_use)),
         ("stored", stored + &quota + &attached),
     ]
 }
@@ -103,8 +110,9 @@ fn cluster_lines(cluster: &ClusterStatusResponse) -> Lines {
     };
     let ClusterStatusResponse { cluster_id, serving, draining, .. } = cluster;
     let secured = if cluster.secured { "sealed" } else { "open" };
+    let drain = if *draining == 1 { "drains" } else { "drain" };
     vec![
-        ("cluster", format!("{cluster_id}: {serving} in service, {draining} drain ({secured})")),
+        ("cluster", format!("{cluster_id}: {serving} in service, {draining} {drain} ({secured})")),
         ("links", format!("{} up", cluster.links_up)),
         ("regions", listed(&cluster.regions)),
         ("versions", listed(&cluster.versions)),
@@ -121,12 +129,16 @@ fn store_lines(node: &NodeStatusResponse) -> Lines {
         lines.extend(store.moving_in.as_ref().map(|progress| ("moving in", describe_move(progress))));
     }
     if !node.records.is_empty() {
-        let kinds = node.records.iter().map(|kind| format!("{} {} ({})", kind.count, kind.kind, bytes(kind.bytes)));
+        let kinds =
+            node.records.iter().map(|kind| format!("{} ({})", counted(kind.count, &kind.kind), bytes(kind.bytes)));
         lines.push(("records", kinds.collect::<Vec<_>>().join(", ")));
     }
     if node.transit_bytes_max > 0 {
         let (used, limit) = (bytes(node.transit_bytes), bytes(node.transit_bytes_max));
-        lines.push(("in transit", format!("{used} of {limit}, {} transfers wait", node.transit_waiting)));
+        lines.push((
+            "in transit",
+            format!("{used} of {limit}, {}", counted_doing(node.transit_waiting, "transfers", "wait")),
+        ));
     }
     if !is_readable {
         lines.push(("store", node.store_error.clone()));
@@ -136,5 +148,6 @@ fn store_lines(node: &NodeStatusResponse) -> Lines {
 
 fn describe_move(MoveIn { records, blobs, blobs_left, error }: &MoveIn) -> String {
     let waits = if error.is_empty() { String::new() } else { format!("; waits: {error}") };
-    format!("{records} records and {blobs} blobs moved, {blobs_left} blobs left{waits}")
+    let [blobs, blobs_left] = [blobs, blobs_left].map(|number| counted(number, "blobs"));
+    format!("{} and {blobs} moved, {blobs_left} left{waits}", counted(records, "records"))
 }

@@ -16,6 +16,7 @@ use waystation_admin::proto::{
     VerifyBackupRequest, WatchDrainRequest, WatchMembersRequest,
 };
 use waystation_domain::clock::Millis;
+use waystation_domain::text::{counted, counted_doing};
 use waystation_platform::time;
 use waystation_shell::process::is_output_closed;
 
@@ -88,7 +89,7 @@ impl AdminCli {
         if !self.json && !report.settled {
             say!("the node has left service");
             if report.evacuates && report.blobs_left > 0 {
-                say!("{} blobs stay on its disk: nobody takes them", report.blobs_left);
+                say!("{} on its disk: nobody takes more", counted_doing(report.blobs_left, "blobs", "stay"));
             }
         }
         undone::check(&report)?;
@@ -109,7 +110,7 @@ impl AdminCli {
             let Some(done) = report.done else { continue };
             bar.finish_and_clear();
             if !self.json {
-                say!("{}: {} in {} files", printable(&report.path), bytes(done.bytes), done.files);
+                say!("{}: {} in {}", printable(&report.path), bytes(done.bytes), counted(done.files, "files"));
             }
             return Ok(());
         }
@@ -136,7 +137,7 @@ impl AdminCli {
             self.print_progress(&report)?;
             bar.set_length(report.bytes + report.bytes_left);
             bar.set_position(report.bytes);
-            bar.set_message(format!("{} blobs", report.blobs));
+            bar.set_message(counted(report.blobs, "blobs"));
             if !report.done {
                 continue;
             }
@@ -148,7 +149,7 @@ impl AdminCli {
             }
             let verb = if dry_run { "would move" } else { "moved" };
             for to in &report.to {
-                say!("{verb} {} blobs, {}, to {}", to.blobs, bytes(to.bytes), printable(&to.peer));
+                say!("{verb} {}, {}, to {}", counted(to.blobs, "blobs"), bytes(to.bytes), printable(&to.peer));
             }
             if report.to.is_empty() {
                 say!("nothing {}", if dry_run { "would move" } else { "has moved" });
@@ -183,11 +184,11 @@ fn check_stay(stay: bool, status: &DrainStatusResponse) -> anyhow::Result<()> {
 /// Describes the progress of a drain.
 pub(super) fn describe_drain(status: &DrainStatusResponse) -> String {
     let waiting = || {
-        let open = status.websockets;
-        let requests = status.pending_requests;
+        let open = counted(status.websockets, "WebSockets");
+        let requests = counted(status.pending_requests, "requests");
         let left = Millis(status.deadline_ms).since(time::now()).as_secs();
         let blobs = if status.evacuates { format!(", {}", undone::left(status)) } else { String::new() };
-        format!("{open} WebSockets and {requests} requests{blobs}; {left} s left")
+        format!("{open} and {requests}{blobs}; {left} s left")
     };
     match status.phase() {
         Phase::Serving => "in service".to_owned(),

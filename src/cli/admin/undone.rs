@@ -7,6 +7,7 @@ use super::print::{bytes, printable};
 use waystation_admin::proto::{
     CompactResponse, DrainStatusResponse, ListMailboxesResponse, NodeFailure, OffloadProgress, ReloadConfigResponse,
 };
+use waystation_domain::text::counted;
 
 /// The last report of a command.
 pub(super) trait Report {
@@ -42,10 +43,11 @@ impl Report for DrainStatusResponse {
             return None;
         }
         if self.blobs_left > 0 || self.records_left > 0 {
-            let left = left(self);
+            let is_one = self.blobs_left + self.records_left == 1 && !self.uncounted;
+            let (left, (are, them)) = (left(self), if is_one { ("is", "it") } else { ("are", "them") });
             return Some(format!(
-                "the node is out of service, and {left} are still on its disk or in its database: no other node or \
-                 cluster has confirmed them. {ADVICE}"
+                "the node is out of service, and {left} {are} still on its disk or in its database: no other node or \
+                 cluster has confirmed {them}. {ADVICE}"
             ));
         }
         self.unfinished.then(|| {
@@ -97,7 +99,7 @@ pub(super) fn left(status: &DrainStatusResponse) -> String {
     if status.blobs_left > 0 || kinds.is_empty() {
         kinds.insert(0, ("blobs", status.blobs_left));
     }
-    kinds.iter().map(|(kind, count)| format!("{count} {kind}")).collect::<Vec<_>>().join(", ")
+    kinds.iter().map(|(kind, count)| counted(count, kind)).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]

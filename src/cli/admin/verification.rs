@@ -7,6 +7,7 @@ use serde_json::json;
 use super::print::{bytes, printable};
 use super::print_json;
 use waystation_admin::proto::{VerifyProgress, VerifyReport};
+use waystation_domain::text::counted;
 use waystation_store::backup::BackupError;
 
 const BYTES: &str = "{bar:40} {binary_bytes} of {binary_total_bytes} {msg}";
@@ -50,7 +51,8 @@ impl VerifyDisplay {
         }
         if !self.json {
             let VerifyReport { records, blobs, mailboxes, .. } = report;
-            say!("{name} is sound: {records} records, {blobs} blobs in {mailboxes} mailboxes, {}", bytes(report.bytes));
+            let (blobs, mailboxes) = (counted(blobs, "blobs"), counted(mailboxes, "mailboxes"));
+            say!("{name} is sound: {}, {blobs} in {mailboxes}, {}", counted(records, "records"), bytes(report.bytes));
             if !report.files_compared {
                 eprintln!(
                     "warning: its files were not compared with a list, which earlier releases neither write nor read: \

@@ -35,11 +35,11 @@ async fn an_archive_is_restored_for_another_node_and_a_cut_one_changes_nothing()
     TestMailbox::plain(node.public, &id('a')).await.store("m", &id('b'), &[7; 2000]).await;
     let lines = [
         ("$W admin backup - >a.tar && test ! -e old/store/.outgoing && $W verify a.tar", 0, "is sound"),
-        ("mkdir x && tar -C x -xf a.tar && $W verify x && tar -C x -cf - . | $W verify -", 0, "1 blobs"),
+        ("mkdir x && tar -C x -xf a.tar && $W verify x && tar -C x -cf - . | $W verify -", 0, "1 blob in"),
         ("head -c 9000 a.tar >cut.tar && $W verify --json - <cut.tar", 1, r#""sound":false"#),
         ("$W restore a.tar --data-dir old", 1, "is in use"),
         ("mkdir -p new/lost+found && $W restore cut.tar --data-dir new", 1, "cut short"),
-        ("test \"$(ls -A new)\" = lost+found && cat a.tar | $W restore - --data-dir new", 0, "1 blobs"),
+        ("test \"$(ls -A new)\" = lost+found && cat a.tar | $W restore - --data-dir new", 0, "1 blob in"),
         ("$W restore cut.tar --data-dir new", 1, "cut short"),
         ("$W verify - </dev/ptmx", 1, "terminal"),
         ("$W admin backup - >/dev/ptmx", 1, "terminal"),

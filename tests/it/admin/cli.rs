@@ -24,7 +24,7 @@ async fn results_are_printed_as_tables_or_as_json() {
     mailbox.store("m", &id('b'), b"blob").await;
 
     let status = printed(address, &["status"]).await;
-    assert!(status.contains("2 in service") && status.contains("1 blobs wait"), "{status}");
+    assert!(status.contains("2 in service") && status.contains("1 blob waits"), "{status}");
     let status = lines(&printed(address, &["status", "--json"]).await).remove(0);
     assert_eq!((&status["node"]["phase"], &status["cluster"]["serving"]), (&"serving".into(), &2.into()));
 
@@ -43,8 +43,8 @@ async fn results_are_printed_as_tables_or_as_json() {
     mailbox.ended().await;
 
     let mailboxes = printed(address, &["mailboxes", "--fresh"]).await;
-    assert!(mailboxes.contains("of 1 mailboxes"), "{mailboxes}");
-    assert_eq!(printed(address, &["purge", "--routing-id", &id('b')]).await, "deleted 1 blobs\n");
+    assert!(mailboxes.contains("of 1 mailbox "), "{mailboxes}");
+    assert_eq!(printed(address, &["purge", "--routing-id", &id('b')]).await, "deleted 1 blob\n");
     assert!(printed(address, &["tasks"]).await.contains("membership"));
     let changed = printed(address, &["config", "--changed"]).await;
     assert!(changed.contains("environment RELAY_CLUSTER_ID") && !changed.contains("default "), "{changed}");

@@ -95,7 +95,7 @@ async fn blobs_stay_while_the_other_cluster_refuses_their_bindings() {
     TestVault::registered(us.public, VAULT, 1).await.close().await;
     fill(&us, 0, 2).await;
     FakeFederation::transparent(&us).fail(|body| matches!(body, Body::MoveRows(_)));
-    assert_undone(&run(us.node().admin, EVACUATE).await, "2 blobs, 1 key bindings");
+    assert_undone(&run(us.node().admin, EVACUATE).await, "2 blobs, 1 key binding");
     assert_eq!((blobs(&us), blobs(&eu)), (2, 0));
 }
 

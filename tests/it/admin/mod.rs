@@ -9,6 +9,7 @@ mod clusters; // federated clusters
 mod console; // the console's server, and the calls that ask all nodes
 mod drain; // drains, and how to undo them
 mod evacuate; // blobs that an operator moves
+mod inspect; // what all regions have for one user
 mod leaving; // records of nodes and regions that leave for good, and work that is left undone
 mod losses; // nodes that lose data, and their dismissal
 mod problems; // the list of what is wrong

@@ -162,7 +162,7 @@ async fn a_restore_replaces_the_store_and_all_keys_and_keeps_the_former_ones() {
     write_all(data, &[("RESTORING".into(), vec![]), (".restore.partial/store/000099.log".into(), vec![1])].into());
     let store = read_all(&data.join("store"));
     let (code, said) = waystation("restore", Path::new("monday"), data).await;
-    assert!(code == 0 && said.contains("1 blobs in 1 mailboxes") && !said.contains("warning"), "{said}");
+    assert!(code == 0 && said.contains("1 blob in 1 mailbox,") && !said.contains("warning"), "{said}");
     let mut directories = fs::read_dir(data).unwrap().map(|entry| entry.unwrap().path());
     let replaced = directories.find(|path| path.to_str().unwrap().contains("/replaced-")).unwrap();
     assert!(said.contains(replaced.to_str().unwrap()), "{said}");
@@ -338,7 +338,7 @@ async fn the_data_of_every_released_version_is_restored() {
             TestNode::start(&[&on_disk(data.path())[..], &[("RELAY_BLOB_TTL_SECS", "3153600000")]].concat()).await;
         assert_eq!(get(node.public, "/pubkey").await.text, expected["pubkey"]);
         let blobs = node.count_blobs();
-        assert!(blobs > 0 && restored.contains(&format!(" {blobs} blobs")), "{blobs}: {restored}");
+        assert!(blobs > 0 && restored.contains(&format!(" {blobs} blob")), "{blobs}: {restored}");
     }
 }
 

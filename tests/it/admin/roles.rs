@@ -32,7 +32,7 @@ const FOR_READERS: &str = "NodeStatus ClusterStatus ListProblems ListMetrics Des
     ListTasks GetLogFilter GetConfig ListBackups VerifyBackup ListCertificates";
 const FOR_OPERATORS: &str = "DismissNode ListConflicts AddPeer RemovePeer DisconnectSession EndAllocations \
     PurgeMailbox Compact PurgeSender Block Unblock Erase ReleaseName Drain Undrain SetLogFilter ReloadConfig Backup \
-    StreamBackup DeleteBackup OffloadNow RenewCertificate";
+    StreamBackup DeleteBackup OffloadNow RenewCertificate Inspect";
 
 fn file(text: &str) -> (NamedTempFile, String) {
     let file = NamedTempFile::new().unwrap();
@@ -123,7 +123,8 @@ async fn records_have_a_hash_that_can_be_computed_later_and_no_filter_silences_t
     let _client = TestMailbox::plain(process.public, &user).await;
     let session: Value = serde_json::from_str(&printed(address, &["sessions", "--json"]).await).unwrap();
     let (session, upper) = (session["id"].as_str().unwrap(), user.to_uppercase());
-    for command in [["disconnect", session], ["erase", &user], ["erase", &upper], ["block", &user]] {
+    for command in [["disconnect", session], ["erase", &user], ["erase", &upper], ["inspect", &user], ["block", &user]]
+    {
         run(address, &[&command[..], &["--reason", "§ 17\n\"DSGVO\""]].concat()).await;
         let [_, what, outcome, reason, _] = record(&mut process).await;
         assert_eq!([what.rsplit(' ').next().unwrap(), &outcome, &reason], [hash, "Ok", "§ 17 \"DSGVO\""]);

@@ -100,7 +100,7 @@ async fn a_sender_is_purged_from_every_store_of_every_region() {
     TestMailbox::proven(regions[1][1].public, NEW).await.store("m", &id('b'), b"wanted").await;
     assert!(command(eu, &["purge", "--sender", &sender, "--dry-run"]).await.contains("would delete 3 blobs"));
     assert!(command(eu, &["purge", "--sender", &sender]).await.contains("deleted 3 blobs"));
-    assert!(command(eu, &["purge", "--sender", "127.0.0.1"]).await.contains("deleted 1 blobs"));
+    assert!(command(eu, &["purge", "--sender", "127.0.0.1"]).await.contains("deleted 1 blob,"));
     regions.split().await;
     fails(eu.node().admin, &["purge", "--sender", &sender], "no answer").await;
     fails(eu.node().admin, &["purge", "--routing-id", &id('b'), "--ignore-not-found"], "no answer").await;

@@ -34,7 +34,7 @@ async fn an_older_region_obeys_commands_and_keeps_them_when_it_is_rolled_back() 
     printed(eu.node().admin, &block).await;
     assert!(printed(admin, &["blocks"]).await.contains("spam"));
     TestMailbox::proven(us.public, OLD).await.store("m", &proven_id(NEW), b"x").await;
-    assert!(printed(eu.node().admin, &purge).await.contains("deleted 1 blobs"));
+    assert!(printed(eu.node().admin, &purge).await.contains("deleted 1 blob,"));
     TestVault::registered(us.public, VAULT, NEW).await;
     is_bound([&eu], &Principal::vault(VAULT), NEW).await;
 

@@ -81,7 +81,7 @@ async fn proofs_stay_out_of_the_reserve_and_records_are_shown() {
     user(&node, 1).await.is_refused(&store, b"", "node_full").await;
     until_async("the records are counted", async || {
         let status = printed(node.node().admin, &["status"]).await;
-        status.contains("1 bindings") && status.contains("0 proofs")
+        status.contains("1 binding ") && status.contains("0 proofs")
     })
     .await;
 }

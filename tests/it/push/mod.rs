@@ -1,6 +1,7 @@
 //! Web Push for mailboxes. `tests/client/` has Firefox decrypt a push.
 
 mod durability; // restarts, backups, evacuations and regions
+mod inspection; // what an operator sees of a subscription
 mod regions; // subscriptions that are made and ended in other regions
 mod rules; // collapsing, throttling and reasons, as real services have them
 mod services; // push services that fail, and addresses that are refused

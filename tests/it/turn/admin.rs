@@ -179,7 +179,7 @@ async fn the_command_lists_and_ends_allocations() {
     assert_eq!((&of_alice["relayed"][0], &of_alice["transport"]), (&relayed.as_str().into(), &"udp".into()));
 
     let by_address = ["allocations", "end", "--relayed", relayed.as_str()];
-    assert_eq!(printed(address, &by_address).await, "ended 1 allocations\n");
+    assert_eq!(printed(address, &by_address).await, "ended 1 allocation\n");
     assert_eq!(printed(address, &["--json", "allocations", "end", "--user", "bob"]).await, "{\"ended\":1}\n");
     assert_eq!(run(address, &by_address).await.status.code(), Some(1));
     for wrong in [&["end"][..], &["end", "--user", "bob", "--relayed", &relayed], &["--limit", "1", "end"]] {

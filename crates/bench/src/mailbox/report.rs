@@ -6,6 +6,7 @@ use std::fmt;
 use serde::Serialize;
 
 use crate::report::{Latency, ProcessCost, ratio, write_counts};
+use waystation_domain::text::counted;
 
 /// The result of the mailbox benchmark.
 #[derive(Debug, Clone, Serialize)]
@@ -69,7 +70,8 @@ impl MailboxReport {
 impl fmt::Display for MailboxReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { clients, in_flight, payload_bytes, seconds, latency, .. } = self;
-        writeln!(f, "{clients} clients with {in_flight} in flight each, {payload_bytes} byte blobs, {seconds:.1} s")?;
+        let clients = counted(clients, "clients");
+        writeln!(f, "{clients} with {in_flight} in flight each, {payload_bytes} byte blobs, {seconds:.1} s")?;
         writeln!(f, "stored: {} ({:.0} per second)", self.stored, self.stored_per_second())?;
         let Latency { p50_us, p90_us, p99_us, max_us } = latency;
         writeln!(f, "latency: p50 {p50_us:.0} us, p90 {p90_us:.0} us, p99 {p99_us:.0} us, max {max_us:.0} us")?;

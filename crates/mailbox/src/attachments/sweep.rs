@@ -15,7 +15,7 @@ use futures::future::try_join_all;
 use tokio::time::Instant;
 
 use super::{Attachments, UPLOAD_TIME};
-use crate::local_store::FIRST_SWEEP;
+use crate::local_store::{FIRST_SWEEP, Uncollected};
 use crate::refusal::BlobRefusal;
 use waystation_domain::clock::Millis;
 use waystation_domain::mailbox::attachment::MANIFEST_RANK;
@@ -66,7 +66,11 @@ impl Attachments {
                         settled = is_settled.then_some((used, begun));
                         this.store.extend_mark(begun).await;
                     }
-                    Err(error) => this.context.loop_failed(TASK, "attachments", &error),
+                    Err(error) => {
+                        // An old count would pass for the present one.
+                        this.context.metrics.mailbox.uncollected_bytes.clear();
+                        this.context.loop_failed(TASK, "attachments", &error);
+                    }
                 }
                 tokio::time::sleep(interval).await;
             }
@@ -82,12 +86,14 @@ impl Attachments {
     /// false if some must be checked again although nothing changes.
     pub(super) async fn sweep(&self, scope: Scope) -> Result<bool, StoreError> {
         let (mut from, mut after, mut is_settled) = (None, None, true);
+        let mut uncollected = Uncollected::default();
         loop {
-            let (attachments, next) = self.store.attachments(from).await?;
+            let (attachments, next) = self.store.attachments(from, Some(&mut uncollected)).await?;
             is_settled &= self.check_all(&attachments, scope).await?;
             let Some(next) = next else { break };
             from = Some(next);
         }
+        uncollected.report(&self.context.metrics.mailbox);
         let scope = if scope == Scope::All { Scope::Unsettled } else { scope };
         loop {
             let moved = self.store.blobs.forwarding_entries(None, after, MAX_MESSAGES, self.context.moment()).await?;

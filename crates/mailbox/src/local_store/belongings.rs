@@ -111,7 +111,7 @@ impl LocalStore {
         }
         let mut from = None;
         loop {
-            let (attachments, next) = self.attachments(from).await?;
+            let (attachments, next) = self.attachments(from, None).await?;
             self.list_attachments(&attachments).await?;
             let Some(next) = next else { break };
             (from, step) = (Some(next), rest(step, true).await);

@@ -10,6 +10,7 @@ mod metadata;
 mod moves;
 mod out_of_order;
 mod sweep;
+mod uncollected;
 
 use std::sync::Arc;
 
@@ -38,6 +39,7 @@ pub use metadata::{BlobHeader, DeviceHeader, Receipt};
 pub use moves::{MAX_MOVES, Moves};
 use out_of_order::OutOfOrderBlobs;
 pub use sweep::{FIRST_SWEEP, SWEEP};
+pub use uncollected::Uncollected;
 
 /// The blobs and device records that this node stores.
 pub struct LocalStore {
@@ -144,12 +146,17 @@ impl LocalStore {
         self.purge(mailbox, self.blobs.last_time().await?.max(self.context.moment().now)).await
     }
 
-    /// Returns some of the attachments that have blobs here, and the cursor of the next ones.
+    /// Returns some of the attachments that have blobs here, and the cursor of the next ones. The counts that this
+    /// passes are added to `uncollected`.
     pub async fn attachments(
         &self,
         from: Option<UsageCursor>,
+        uncollected: Option<&mut Uncollected>,
     ) -> Result<(Vec<MailboxKey>, Option<UsageCursor>), StoreError> {
         let page = self.blobs.usage_page(from).await?;
+        if let Some(sums) = uncollected {
+            self.add_uncollected(&page, sums).await?;
+        }
         let held = page.mailboxes.into_iter().filter(|(mailbox, held)| mailbox.is_attachment() && held.blobs > 0);
         Ok((held.map(|(mailbox, _)| mailbox).collect(), page.next))
     }

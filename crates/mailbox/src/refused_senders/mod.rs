@@ -126,6 +126,11 @@ impl RefusedSenders {
         Ok(self.read_for_certain(session.blobs).await?.stored.entries)
     }
 
+    /// Returns a mailbox's list for an operator, and whether no newer one can exist.
+    pub async fn list_of(&self, mailbox: MailboxKey) -> Result<(Vec<RefusedSender>, bool), StoreError> {
+        self.read(mailbox).await.map(|list| (list.stored.entries, list.is_certain))
+    }
+
     async fn add(
         &self,
         session: &Session,

@@ -96,6 +96,13 @@ impl Table {
         self.active.get(&sender).map_or(0, Activity::uncounted)
     }
 
+    /// Returns what these senders had at the last census. That is unknown if the census has `kept` senders or more and
+    /// none of these, because it may have dropped them as light.
+    pub fn counted_for(&self, senders: &[SenderKey], kept: usize) -> Option<Usage> {
+        let sum: Usage = senders.iter().filter_map(|sender| self.counted.get(sender).copied()).sum();
+        (sum.blobs > 0 || self.counted.len() < kept).then_some(sum)
+    }
+
     pub fn held_at(&self, address: AddressKey) -> u64 {
         self.addresses.get(&address) as u64
     }
@@ -237,6 +244,15 @@ mod tests {
     use std::net::IpAddr;
 
     use super::*;
+
+    #[test]
+    fn a_sender_that_a_census_may_have_dropped_is_unknown() {
+        let (mut table, usage) = (Table::default(), Usage { blobs: 1, bytes: 600 });
+        let [heavy, light] = [1, 2].map(|byte| SenderKey([byte; 16]));
+        table.end_census([(heavy, usage)].into_iter().collect(), Instant::now());
+        assert_eq!(table.counted_for(&[heavy, light], 1), Some(usage));
+        assert_eq!([1, 2].map(|kept| table.counted_for(&[light], kept)), [None, Some(Usage::default())]);
+    }
 
     #[test]
     fn a_flood_of_senders_takes_bounded_memory_and_does_not_hide_the_heaviest() {

@@ -1,9 +1,17 @@
 //! Metrics of the mailbox service. Some are exported twice: as `waystation_mailbox_…`, and under the names of the
 //! original Vauchi relay (`relay_…`), so that its dashboards work.
 
+use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::registry::Registry;
 
 use super::{Counter, Family, Gauge, Histogram, Reason, Sampled, exponential_buckets};
+
+/// The label `age`.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub struct Age {
+    /// A least age, such as `7d`.
+    pub age: &'static str,
+}
 
 metrics! {
     /// Metrics of mailbox sessions and of the blobs that they store and receive.
@@ -48,6 +56,8 @@ metrics! {
     duplicates: Counter = "mailbox_repeats", "Duplicates of messages that were already stored or acknowledged";
     blobs: Sampled = "mailbox_blobs", "Blobs in the store of this node, expired ones included until they are deleted";
     bytes: Sampled = "mailbox_bytes", "Bytes charged for the blobs in the store, 512 for each included";
+    uncollected_bytes: Family<Age, Gauge> = "mailbox_uncollected_bytes",
+        "Bytes in the mailboxes and attachments of the store that have not been empty for 1h, 1d, 7d or 30d";
     limit_bytes: Gauge = "mailbox_limit_bytes", "Limit of the bytes charged for blobs (RELAY_MAX_STORAGE_BYTES)";
     delivered: Counter = "mailbox_delivered", "Blobs written to recipients, redeliveries included";
     acknowledged: Counter = "mailbox_acknowledged", "Blobs deleted by acknowledgments";

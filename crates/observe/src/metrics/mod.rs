@@ -69,7 +69,7 @@ pub use cluster::{ClusterMetrics, MemberState};
 pub use counted::Counted;
 pub use edge::EdgeMetrics;
 pub use federation::{ClusterLabel, FederationMetrics};
-pub use mailbox::MailboxMetrics;
+pub use mailbox::{Age, MailboxMetrics};
 pub use node::NodeMetrics;
 pub use offload::OffloadMetrics;
 pub use p2p::P2pMetrics;

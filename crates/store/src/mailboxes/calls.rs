@@ -15,6 +15,7 @@ use super::layout::encode_blob;
 use super::moves::ImportAttempt;
 use super::reclaim::reclaim;
 use super::senders::{self, SenderPage, SentPage};
+use super::summary::{self, Summary};
 use super::{
     Acked, AgeCursor, CopyState, ForwardResult, ForwardedBlob, ForwardingEntry, Import, MAX_PAGE_BLOBS, MAX_TOMBSTONES,
     MAX_USAGE_ENTRIES, Mailboxes, MessageState, Moment, NewBlob, OldestPage, Page, PageLimit, Put, StoredBlob, Sweep,
@@ -211,6 +212,16 @@ impl<B: Backend> Mailboxes for B {
         after: Option<MessageKey>,
     ) -> Result<SentPage, StoreError> {
         self.read(move |database| senders::sent_by(database, mailbox, sender, after)).await
+    }
+
+    async fn summary(
+        &self,
+        mailbox: MailboxKey,
+        senders: Vec<SenderKey>,
+        limit: usize,
+        at: Moment,
+    ) -> Result<Summary, StoreError> {
+        self.read(move |database| summary::read(database, mailbox, &senders, limit, at)).await
     }
 
     fn spare_bytes(&self) -> Option<u64> {

@@ -11,6 +11,7 @@
 //! | `reads` | pages, counts, and the lists that purges and sweeps delete |
 //! | `reclaim` | deletes the expired blobs of a full mailbox |
 //! | `senders` | reads how much each sender has stored |
+//! | `summary` | sums up one mailbox for an operator |
 //! | `damage` | reads past damaged blobs |
 //! | `entries` | encoding of the entry of a message: live, tombstone or forwarding entry |
 //! | `moves` | blobs that move from one store to another |
@@ -33,6 +34,7 @@ mod moves;
 mod reads;
 mod reclaim;
 mod senders;
+mod summary;
 mod tails;
 #[cfg(any(test, feature = "testing"))]
 mod testing;
@@ -57,6 +59,7 @@ pub use moves::{
     AgeCursor, CopyState, ForwardResult, ForwardedBlob, Import, MAX_DESTINATION_BYTES, OldestPage, TransferBlob,
 };
 pub use senders::{SenderPage, SentPage};
+pub use summary::Summary;
 pub use tails::Tail;
 pub(super) use tails::Tails;
 pub use types::{
@@ -201,6 +204,16 @@ pub trait Mailboxes: Send + Sync {
         sender: SenderKey,
         after: Option<MessageKey>,
     ) -> Result<SentPage, StoreError>;
+
+    /// Sums up a mailbox, and the blobs of `senders` in it. Reads at most `limit` blobs and as many tombstones, and no
+    /// bodies.
+    async fn summary(
+        &self,
+        mailbox: MailboxKey,
+        senders: Vec<SenderKey>,
+        limit: usize,
+        at: Moment,
+    ) -> Result<Summary, StoreError>;
 
     /// Returns the free disk space above the reserve, or `None` if the store has no local disk.
     fn spare_bytes(&self) -> Option<u64> {

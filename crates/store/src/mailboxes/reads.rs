@@ -146,7 +146,9 @@ pub(super) fn usage_page(
         }
         scanned += 1;
         if let Ok(mailbox) = key.try_into() {
-            part.mailboxes.push((MailboxKey(mailbox), decode_mailbox_usage(value)?.total));
+            let usage = decode_mailbox_usage(value)?;
+            part.mailboxes.push((MailboxKey(mailbox), usage.total));
+            part.filled_since.push(usage.oldest);
         }
         Ok(true)
     })?;

@@ -163,6 +163,8 @@ pub struct Sweep {
 pub struct UsagePage {
     /// The mailboxes of this part; there may be none.
     pub mailboxes: Vec<(MailboxKey, Usage)>,
+    /// For each of them, a time since which it has not been empty. It may be zero if a blob had an expiry of its own.
+    pub filled_since: Vec<Millis>,
     /// Where the next part begins; `None` after the last.
     pub next: Option<UsageCursor>,
 }

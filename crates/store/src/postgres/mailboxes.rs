@@ -17,10 +17,10 @@ use crate::mailboxes::{check_destination, check_mailboxes, check_messages, check
 use crate::{
     Acked, AgeCursor, CopyState, ForwardResult, ForwardedBlob, ForwardingEntry, Import, MAX_MESSAGES, MAX_PAGE_BLOBS,
     MAX_USAGE_ENTRIES, Mailboxes, MessageState, Moment, NewBlob, OldestPage, Page, PageLimit, Put, SenderPage,
-    SentPage, StoreError, StoredBlob, Sweep, Tail, TombstonePage, TransferBlob, UsageCursor, UsagePage,
+    SentPage, StoreError, StoredBlob, Summary, Sweep, Tail, TombstonePage, TransferBlob, UsageCursor, UsagePage,
 };
 use waystation_domain::clock::Millis;
-use waystation_domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey, Quota, SenderKey, Usage};
+use waystation_domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey, Quota, SenderKey, Stamp, Usage};
 
 #[async_trait]
 impl Mailboxes for PostgresStore {
@@ -142,11 +142,15 @@ impl Mailboxes for PostgresStore {
 
     async fn usage_page(&self, from: Option<UsageCursor>) -> Result<UsagePage, StoreError> {
         let after = from.map(|UsageCursor(after)| after.to_vec()).unwrap_or_default();
-        let rows = self.database.read(Call::new("usage_page_v1").value(after).value(small(MAX_USAGE_ENTRIES))).await?;
+        // The column is null only in a row that is created as a lock, and has no blobs.
+        let columns = "mailbox, blobs, bytes, coalesce(oldest, 0) AS oldest";
+        let call = Call::select_only(columns, "mailboxes WHERE mailbox > $1 ORDER BY mailbox LIMIT $2");
+        let rows = self.database.read(call.value(after).value(small(MAX_USAGE_ENTRIES))).await?;
+        let filled_since = rows.iter().map(|row| row.stamp("oldest").map(Stamp::time)).collect::<Result<_, _>>()?;
         let mailboxes: Result<Vec<_>, StoreError> = rows.iter().map(|row| Ok((row.mailbox()?, row.usage()?))).collect();
         let mailboxes = mailboxes?;
         let next = mailboxes.get(MAX_USAGE_ENTRIES - 1).map(|(last, _)| UsageCursor(Bytes::copy_from_slice(&last.0)));
-        Ok(UsagePage { mailboxes, next })
+        Ok(UsagePage { mailboxes, filled_since, next })
     }
 
     async fn sender_page(&self, from: Option<UsageCursor>) -> Result<SenderPage, StoreError> {
@@ -180,6 +184,35 @@ impl Mailboxes for PostgresStore {
             }
         }
         Ok(SentPage { blobs, next: rows.get(MAX_MESSAGES - 1).map(|last| last.message()).transpose()? })
+    }
+
+    async fn summary(
+        &self,
+        mailbox: MailboxKey,
+        senders: Vec<SenderKey>,
+        limit: usize,
+        at: Moment,
+    ) -> Result<Summary, StoreError> {
+        let read =
+            |columns, query| self.database.read(Call::select_only(columns, query).value(mailbox).value(small(limit)));
+        let blobs =
+            read("stamp, expires, charge, delivered, sender", "blobs WHERE mailbox = $1 ORDER BY message LIMIT $2")
+                .await?;
+        let tombstones =
+            read("expires, destination", "tombstones WHERE mailbox = $1 ORDER BY message LIMIT $2").await?;
+        let mut summary = Summary { is_partial: blobs.len().max(tombstones.len()) >= limit, ..Summary::default() };
+        for row in blobs {
+            let (stored, charge) = (row.stamp("stamp")?.time(), row.count("charge")? as u64);
+            if !at.is_expired(stored) && row.optional_time("expires")?.is_none_or(|expires| at.now < expires) {
+                let is_of_senders = senders.contains(&SenderKey(row.array("sender")?));
+                summary.add_blob(stored, charge, row.column("delivered")?, is_of_senders);
+            }
+        }
+        for row in tombstones {
+            summary.tombstones +=
+                u64::from(at.now < row.time("expires")? && row.optional_bytes("destination")?.is_none());
+        }
+        Ok(summary)
     }
 
     async fn tombstone_page(&self, from: Option<UsageCursor>) -> Result<TombstonePage, StoreError> {

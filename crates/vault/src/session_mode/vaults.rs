@@ -138,6 +138,14 @@ impl VaultEndpoints {
         self.sockets.iter().filter_map(|(number, entry)| Some((*number, &entry.vault, entry.epoch?, &entry.outbox)))
     }
 
+    /// Like [`Self::registered`], for one vault.
+    pub fn registered_as(&self, vault: &str) -> impl Iterator<Item = (u64, Epoch, &Outbox)> {
+        self.by_vault.get(vault).into_iter().flatten().filter_map(|number| {
+            let entry = self.sockets.get(number)?;
+            Some((*number, entry.epoch?, &entry.outbox))
+        })
+    }
+
     /// Ends the registration of a socket and all its sessions.
     pub fn unregister(&mut self, socket: u64, reason: &'static str, context: &mut Context<'_>) {
         let Some(entry) = self.sockets.remove(&socket) else { return };

@@ -131,7 +131,7 @@ async fn a_reader_at_a_node_of_the_frozen_database_gets_new_blobs_of_the_other()
     block_in_place(|| failing.freeze());
     becomes_ready(layout.node("b1"), false).await;
     let status = printed(layout.node("a1").node().admin, &["status"]).await;
-    assert!(status.contains(" blobs wait, nodes a1, a2\n"), "{status}");
+    assert!(status.replace("waits", "wait").contains(" wait, nodes a1, a2\n"), "{status}");
     for body in ["one", "two"] {
         layout.store("a1", 1, body).await;
         let blob = reader.expect_blob(body.as_bytes()).await;

@@ -120,6 +120,7 @@ macro_rules! contract {
                 races::concurrent_sweeps_delete_everything_once,
                 promises::ranks_and_expiries_keep_their_order_up_to_the_largest_number,
                 promises::usage_pages_list_every_mailbox_once,
+                promises::a_summary_counts_what_has_not_expired,
                 promises::tombstone_pages_list_the_mailboxes_with_tombstones,
                 promises::expired_blobs_make_room_in_a_full_mailbox,
                 promises::a_blob_ends_with_its_lifetime_and_then_makes_room,

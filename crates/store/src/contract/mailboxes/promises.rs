@@ -9,11 +9,13 @@ use super::model::transfer_blob;
 use super::{Backend, at, blob, mailbox, message};
 use crate::{
     Acked, CopyState, ForwardedBlob, Import, MAX_BODY_BYTES, MAX_HEADER_BYTES, MAX_MESSAGES, MAX_RECEIPT_BYTES,
-    MAX_USAGE_ENTRIES, Mailboxes, MessageState, Moment, NewBlob, PageLimit, Put, SWEEP_STEP, StoreError, Sweep,
-    TransferBlob,
+    MAX_USAGE_ENTRIES, Mailboxes, MessageState, Moment, NewBlob, PageLimit, Put, SWEEP_STEP, StoreError, Summary,
+    Sweep, TransferBlob,
 };
 use waystation_domain::clock::Millis;
-use waystation_domain::mailbox::{BLOB_OVERHEAD_BYTES, BlobId, BlobPosition, Quota, QuotaExceeded, Stamp, Usage};
+use waystation_domain::mailbox::{
+    BLOB_OVERHEAD_BYTES, BlobId, BlobPosition, Quota, QuotaExceeded, SenderKey, Stamp, Usage,
+};
 
 pub(super) const NOW: u64 = 1_000;
 pub(super) const TOMBSTONE_TTL: Duration = Duration::from_millis(500);
@@ -354,4 +356,27 @@ pub(super) async fn a_repeated_import_extends_the_expiry_as_far_as_allowed<B: Ba
     assert_eq!(store.sweep(at(NOW + 499), usize::MAX).await.unwrap(), Sweep::default());
     assert_eq!(read_all(&*store, "m", ALL, at(NOW + 499)).await, [id]);
     assert_eq!(store.sweep(at(NOW + 500), usize::MAX).await.unwrap(), Sweep { blobs: 1, tombstones: 0 });
+}
+
+pub(super) async fn a_summary_counts_what_has_not_expired<B: Backend>() {
+    let directory = TempDir::new().unwrap();
+    let (store, sender) = (B::open(directory.path()).await, SenderKey([2; 16]));
+    for id in 0..5 {
+        let (from, lifetime) = (SenderKey([id as u8; 16]), (id == 4).then_some(Duration::from_millis(10)));
+        stored(&*store, NewBlob { from, lifetime, ..numbered("m", id) }, NOW + 10 * id as u64).await;
+    }
+    stored(&*store, numbered("other", 0), NOW + 50).await;
+    let later = expiring(NOW + 100, NOW);
+    store.ack(mailbox("m"), vec![message(1)], later, TOMBSTONE_TTL).await.unwrap();
+    store.mark_delivered(mailbox("m"), vec![message(3)], later).await.unwrap();
+
+    let summary = async |limit, at| store.summary(mailbox("m"), vec![sender], limit, at).await.unwrap();
+    let (waiting, oldest) = (Usage { blobs: 2, bytes: 2 * (BLOB_OVERHEAD_BYTES + 1) }, Some(Millis(NOW + 20)));
+    let expected = Summary { waiting, oldest, delivered: 1, of_senders: 1, tombstones: 1, is_partial: false };
+    assert_eq!(summary(100, later).await, expected);
+    assert_eq!(summary(100, expiring(2 * NOW, NOW)).await, Summary { tombstones: 0, ..expected });
+    assert!(summary(2, later).await.is_partial);
+    let mut filled_since = store.usage_page(None).await.unwrap().filled_since;
+    filled_since.sort();
+    assert!(matches!(filled_since[..], [Millis(0 | NOW), other] if other == Millis(NOW + 50)), "{filled_since:?}");
 }
