@@ -12,6 +12,7 @@ from tests.harness.tools import ROOT
 PROGRAMS = [
     *(f"bin/{name}" for name in ("cargo", "curl", "ip", "make", "nft", "qemu-x86_64", "renice", "sudo", "tar", "unshare")),
     *(f"scripts/{name}.sh" for name in ("examples", "features", "lint", "prepare", "python", "smoke", "version")),
+    "scripts/client-systems.sh",
 ]
 # A stand-in ends with the exit code CODE if its command line begins with a match of BROKEN.
 STAND_IN = '#!/bin/bash\n[[ ! "${0##*/} $*" =~ ^(${BROKEN:-nothing}) ]] || exit "${CODE:-1}"\n'

@@ -16,6 +16,7 @@
 mod admin;
 mod admission;
 mod bench;
+mod client;
 mod cluster;
 mod federation;
 mod layers;

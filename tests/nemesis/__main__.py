@@ -17,7 +17,8 @@ from tests.harness.tools import installed, javascript, provided
 from tests.nemesis import checks
 from tests.nemesis.history import History
 from tests.nemesis.load import Load
-from tests.nemesis.load.library import UNFIT_FAULTS, Traffic, running_clients, use_library
+from tests.nemesis.load.library import UNFIT_FAULTS, Clients, Traffic, running_clients, use_library
+from tests.nemesis.load.rust import RustClients, build_program
 from tests.nemesis.testbed import disasters, health, schedule
 from tests.nemesis.testbed.network import enter_private_namespaces, is_in_private_namespaces
 from tests.nemesis.testbed.setups import FEDERATIONS, SETUPS, Plan, fewest_nodes, running_testbed
@@ -35,7 +36,7 @@ def argument_parser():
     parser = argparse.ArgumentParser(description=__doc__)
     add = parser.add_argument
     add("--setup", choices=SETUPS, default="cluster")
-    add("--load", choices=LOADS, default="protocol", help="clients that write frames by hand, or the library")
+    add("--load", choices=LOADS, default="protocol", help="clients that write frames by hand, or a library")
     add("--seed", type=int, default=1, help="fixes the faults and their lengths, and not the timing of the clients")
     add("--seconds", type=int, default=60, help="the time in which faults begin")
     add("--faults", default="all", help="names of faults or their groups, with commas between them")
@@ -50,8 +51,8 @@ def argument_parser():
     add("--small-stores", action="store_true", help="give the nodes so little room that blobs keep moving")
     add("--rate", type=int, default=40, help="blobs a second")
     add("--churners", type=int, default=2, help="clients that store, purge and look without a pause")
-    add("--messages", type=int, default=10_000, help="small messages of the load `library`, half in each direction")
-    add("--files", type=int, default=6, help="files of 20 MB of the load `library`, half in each direction")
+    add("--messages", type=int, default=10_000, help="small messages of a library, half in each direction")
+    add("--files", type=int, default=6, help="files of 20 MB of a library, half in each direction")
     add("--library", type=absolute_path, metavar="FOLDER", help="a built copy of clients/js for the load `library`")
     add("--env", action="append", default=[], metavar="NAME=VALUE", help="a setting for all nodes")
     add("--tolerate", action="append", default=[], metavar="TITLE", help="a finding that does not fail the run")
@@ -69,12 +70,12 @@ def plan_of(options):
         raise ValueError("--mbit must be above 0")
     if not 0 <= options.loss < 100:
         raise ValueError("--loss must be at least 0 and below 100")
-    if options.users and options.load == "library":
-        raise ValueError("the load library waits for empty stores, and so cannot have --users")
+    if options.users and options.load in LIBRARIES:
+        raise ValueError(f"the load {options.load} waits for empty stores, and so cannot have --users")
     if options.library and not (options.load == "library" and (options.library / "dist/index.js").exists()):
         raise ValueError("--library needs the load library, and a folder with dist/index.js")
     settings = dict(pair.split("=", 1) for pair in options.env)
-    if options.load == "library":
+    if options.load in LIBRARIES:
         # Expired notices count as blobs until they are swept, and the run waits for empty stores.
         settings.setdefault("RELAY_CLEANUP_INTERVAL", "10")
     binary = provided("tools/binary.sh")
@@ -87,7 +88,7 @@ def plan_of(options):
 def faults_of(options):
     """Raises `ValueError` for a fault that the set-up or the load does not have. Groups just leave those out."""
     words = options.faults.split(",")
-    unfit = UNFIT_FAULTS if options.load == "library" else {"volume"}
+    unfit = UNFIT_FAULTS if options.load in LIBRARIES else {"volume"}
     if named := unfit.intersection(words):
         raise ValueError(f"the load {options.load} has no fault {', '.join(sorted(named))}")
     return [name for name in schedule.fault_names(words, options.setup) if name not in unfit]
@@ -127,7 +128,8 @@ def exercise(testbed, faults, options):
 
 
 def exercise_library(testbed, faults, options):
-    with running_clients(testbed, Traffic(options.messages, options.files, options.seconds)) as clients:
+    traffic = Traffic(options.messages, options.files, options.seconds)
+    with running_clients(LIBRARIES[options.load](testbed, traffic)) as clients:
         time.sleep(2)
         schedule.inflict(testbed, faults, options.seed, options.seconds, options.overlap, options.every_fault)
         calm_from = time.monotonic() + testbed.settle
@@ -138,7 +140,8 @@ def exercise_library(testbed, faults, options):
     health.check_at_rest(testbed)
 
 
-LOADS = {"protocol": exercise, "library": exercise_library}
+LIBRARIES = {"library": Clients, "rust": RustClients}
+LOADS = {"protocol": exercise} | dict.fromkeys(LIBRARIES, exercise_library)
 
 
 def fetch_programs(options):
@@ -150,6 +153,8 @@ def fetch_programs(options):
         if not options.library:
             javascript()
         installed("chromium")
+    if options.load == "rust":
+        build_program()
 
 
 def main():

@@ -1,9 +1,18 @@
-"""The published members of the workspace, as `cargo package` packs them."""
+"""The sources as others get them: from git, or as `cargo package` packs the published members."""
 
 import subprocess
 from pathlib import Path
 
 from tests.sources.inputs import ROOT, published
+
+
+def committed_copy(folder: Path) -> Path:
+    """Commits the working tree to a new repository in this folder, and returns the folder."""
+    subprocess.run([ROOT / "scripts/tools/copy-tree.sh", folder], check=True)
+    git = ["git", "-c", "user.name=Test", "-c", "user.email=test@example.org", "-c", "commit.gpgSign=false"]
+    for command in ["init", "--quiet"], ["add", "--all"], ["commit", "--quiet", "--message=Test"]:
+        subprocess.run([*git, *command], cwd=folder, check=True)
+    return folder
 
 
 def unpacked_crates(folder: Path, *options: str) -> dict[str, Path]:

@@ -7,17 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.tools import ROOT, provided
-from tests.sources.packed import unpacked_crates
+from tests.harness.tools import provided
+from tests.sources.packed import committed_copy, unpacked_crates
 
 
 def _from_git(folder: Path) -> list[str]:
-    """Commits the working tree to a new repository, and returns the options that install from it."""
-    subprocess.run([ROOT / "scripts/tools/copy-tree.sh", folder], check=True)
-    git = ["git", "-c", "user.name=Test", "-c", "user.email=test@example.org", "-c", "commit.gpgSign=false"]
-    for command in ["init", "--quiet"], ["add", "--all"], ["commit", "--quiet", "--message=Test"]:
-        subprocess.run([*git, *command], cwd=folder, check=True)
-    return ["--git", folder.as_uri()]
+    return ["--git", committed_copy(folder).as_uri()]
 
 
 def _from_crates(folder: Path) -> list[str]:

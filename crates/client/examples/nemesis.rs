@@ -114,7 +114,7 @@ async fn read(mut inbox: Inbox, client: Client, device: &'static str) -> Ended {
         let message: Message = tokio::select! {
             message = inbox.next() => message?,
             Some(fetched) = downloads.join_next() => {
-                inbox.acknowledge(&fetched??);
+                inbox.acknowledge_released(&fetched??);
                 continue;
             }
         };
@@ -142,6 +142,8 @@ async fn download(client: Client, message: Message, device: &str) -> Result<Mess
                 let mut event = describe(message.from, &fetched?);
                 (event["device"], event["name"]) = (device.into(), file.name.as_str().into());
                 READER.note("download", event);
+                // The inbox would release it over a connection that the checks would take for the reader's.
+                client.transfers().release(message.from, file.id, Duration::MAX).await?;
                 break;
             }
         }

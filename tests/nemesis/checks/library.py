@@ -30,7 +30,8 @@ def check(run: Run) -> Iterator[Finding]:
         yield _judge_error(run, event)
     if len(run.of["send"]) != run.of["library"][0]["planned"]:
         yield Finding("not all messages were sent", summary(run))
-    if len(run.of["connected"]) <= len(CLIENTS) and any(fault.name in DISCONNECTING for fault in run.faults):
+    names = {name for pair in _pairs(run) for name in pair}
+    if len(run.of["connected"]) <= len(names) and any(fault.name in DISCONNECTING for fault in run.faults):
         yield Finding("no fault hit a client", summary(run))
 
 
@@ -48,8 +49,13 @@ def _judge_error(run: Run, error: Event) -> Finding:
     return finding
 
 
+def _pairs(run: Run) -> list[tuple[str, ...]]:
+    """The names of each sender and its recipient."""
+    return list(run.of["library"][0].get("directions", itertools.permutations(CLIENTS)))
+
+
 def _directions(run: Run) -> list["Direction"]:
-    return [Direction(run, *clients) for clients in itertools.permutations(CLIENTS)]
+    return [Direction(run, *clients) for clients in _pairs(run)]
 
 
 class Direction:
@@ -190,7 +196,8 @@ class Direction:
 
     def _left_outbox(self, number: int) -> float:
         """The library sends a message only when it is within the window, so no earlier fault is an excuse."""
-        before = self._direct[: bisect.bisect(self._direct, number - WINDOW)][-1:]
+        window = self._run.of["library"][0].get("window", WINDOW)
+        before = self._direct[: bisect.bisect(self._direct, number - window)][-1:]
         return float(max([self._sent[number]["t"], *(self._stored[earlier]["t"] for earlier in before)]))
 
     def _nodes_of(self, client: str, since: float, till: float) -> set[str]:

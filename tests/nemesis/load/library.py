@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from tests.harness.tools import ROOT
 from tests.nemesis.testbed.setups import Testbed
@@ -55,6 +55,9 @@ class Clients:
         self._history = testbed.history
         self._traffic = traffic
         self._rounds = max(FEWEST_ROUNDS, traffic.seconds // SECONDS_PER_ROUND)
+        self._commands = COMMANDS
+        # What the checks need to know of clients other than these.
+        self._facts: dict[str, Any] = {}
         self._has_stalled = False
         self._nodes = {node.url: node for node in testbed.nodes}
 
@@ -62,9 +65,9 @@ class Clients:
         """Returns when both are connected, and leaves it to `cleanup` to end them."""
         messages, files, seconds = self._traffic
         club = {"rounds": self._rounds, "devices": DEVICES}
-        self._history.note("library", planned=messages + files, file_bytes=FILE_BYTES, **club)
-        keys = [secrets.token_hex(32) for _ in COMMANDS]
-        for index, name in enumerate(COMMANDS):
+        self._history.note("library", planned=messages + files, file_bytes=FILE_BYTES, **club, **self._facts)
+        keys = [secrets.token_hex(32) for _ in self._commands]
+        for index, name in enumerate(self._commands):
             plan = {
                 "urls": self._urls(index),
                 "allUrls": list(self._nodes),
@@ -78,7 +81,7 @@ class Clients:
                 "seconds": seconds,
             }
             cleanup.enter_context(self._running(name, json.dumps(plan | club)))
-        if not comes_true(lambda: len(self._testbed.in_use) == len(COMMANDS), START_SECONDS):
+        if not comes_true(lambda: len(self._testbed.in_use) >= len(self._commands), START_SECONDS):
             raise RuntimeError(f"the clients did not connect: {self._history.events[-3:]}")
 
     def finish(self) -> None:
@@ -104,7 +107,7 @@ class Clients:
         expected = self._traffic.messages + self._traffic.files - counts["rejected"]
         copies = sum(bool(event.get("isForGroup")) for event in self._history.events)
         downloads = 2 * self._traffic.files - counts["download"]
-        rounds = self._rounds * len(COMMANDS) - counts["round-over"]
+        rounds = self._rounds * len(self._commands) - counts["round-over"]
         return 2 * expected + copies + downloads + rounds - counts["stored"] - counts["deliver"] - counts["copy"]
 
     def _blobs(self) -> dict[str, float | None]:
@@ -116,7 +119,8 @@ class Clients:
 
         If that input is "stalled", it first visits its mailboxes, to tell lost messages from late ones.
         """
-        process = subprocess.Popen([*COMMANDS[name], plan], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        command = [*self._commands[name], plan]
+        process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         assert process.stdin
         reader = threading.Thread(target=self._record, args=(name, process.stdout), daemon=True)
         reader.start()
@@ -132,15 +136,16 @@ class Clients:
             reader.join(STOP_SECONDS)
 
     def _record(self, name: str, lines: Iterable[str]) -> None:
-        began = self._history.events[0]["wall"]
         for line in lines:
-            event = json.loads(line)
-            kind, time = event.pop("is"), round(event.pop("wall") - began, 4)
-            node = self._nodes.get(event.pop("url", ""))
-            self._history.note(kind, t=time, client=name, node=node and node.name, **event)
-            if kind == "connected":
-                self._testbed.in_use[name] = node
-                self._history.say(f"  the client in {name} is connected to {node}")
+            self._note(name, json.loads(line))
+
+    def _note(self, name: str, event: dict[str, Any]) -> None:
+        kind, time = event.pop("is"), round(event.pop("wall") - self._history.events[0]["wall"], 4)
+        node = self._nodes.get(event.pop("url", ""))
+        self._history.note(kind, t=time, client=name, node=node and node.name, **event)
+        if kind == "connected":
+            self._testbed.in_use[name] = node
+            self._history.say(f"  the client in {name} is connected to {node}")
 
 
 def use_library(folder: Path) -> None:
@@ -149,8 +154,7 @@ def use_library(folder: Path) -> None:
 
 
 @contextmanager
-def running_clients(testbed: Testbed, traffic: Traffic) -> Iterator[Clients]:
+def running_clients(clients: Clients) -> Iterator[Clients]:
     with ExitStack() as cleanup:
-        clients = Clients(testbed, traffic)
         clients.start(cleanup)
         yield clients
