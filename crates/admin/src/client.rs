@@ -139,6 +139,19 @@ pub(super) fn describe_user(id: &str) -> String {
     user_hash(id) + &of_key.unwrap_or_default()
 }
 
+/// Describes the user whom an operator inspects, and the sender who is asked about, if there is one.
+pub(super) fn describe_inspected(id: &str, from: &str) -> String {
+    let user = |id| describe_user(without_prefix(id).0);
+    if from.is_empty() { user(id) } else { format!("{} from {}", user(id), user(from)) }
+}
+
+/// Returns an id without `subject:`, and whether it had that.
+pub(super) fn without_prefix(id: &str) -> (&str, bool) {
+    let id = unquoted(id);
+    let prefixed = id.split_once(':').filter(|(prefix, _)| prefix.eq_ignore_ascii_case("subject"));
+    prefixed.map_or((id, false), |(_, name)| (unquoted(name), true))
+}
+
 /// The digest of a target that stands for one client, or `None` for a larger network.
 fn digest_of(target: Target) -> Option<DigestKey> {
     match target {

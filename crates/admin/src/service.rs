@@ -9,14 +9,14 @@ use tonic::{Request, Response, Status};
 
 use super::auth::Caller;
 use super::backups::check_name;
-use super::client::{Client, describe_user, hash_of};
+use super::client::{Client, describe_inspected, describe_user, hash_of};
 use super::clusters::parse_url;
 use super::gate::Role::{self, Operator, Reader};
 use super::gate::{MAX_RECORDED_CALLS, OnHangUp};
 use super::idle::Connections;
 use super::proto::*;
 use super::settings::check_filter;
-use super::{AdminParts, ResponseStream, allocations, dismiss, inspect, sessions};
+use super::{AdminParts, ResponseStream, allocations, dismiss, sessions};
 
 /// The gRPC service of the admin port.
 pub(super) struct Service {
@@ -172,7 +172,7 @@ calls! { |this, caller, request|
     #[ListMailboxes, Reader]
     async fn list_mailboxes(ListMailboxesRequest) -> ListMailboxesResponse { Ok(this.mailboxes(&request).await) }
 
-    #[Inspect, Operator(inspect::describe(&request)), failures]
+    #[Inspect, Operator(describe_inspected(&request.id, &request.from)), failures]
     async fn inspect(InspectRequest) -> InspectResponse { this.inspect_user(&request).await }
 
     #[PurgeMailbox, change(sessions::mailbox(&request).map(|(_, what)| what)), failures]

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tonic::Status;
 
-use super::client::{check_whole, describe_user, key_in};
+use super::client::{check_whole, key_in, without_prefix};
 use super::proto::{InspectRequest, InspectResponse, NodeFailure};
 use super::regions::failure;
 use super::service::Service;
@@ -41,16 +41,6 @@ const MAX_ITEMS: usize = 1000;
 
 /// Time-out for the reads of a store. It ends before the node that has asked gives up.
 const STORE_TIMEOUT: Duration = Duration::from_secs(8);
-
-/// Describes a request for the audit trail.
-pub(super) fn describe(request: &InspectRequest) -> String {
-    let user = |id| describe_user(without_prefix(id).0);
-    if request.from.is_empty() {
-        user(&request.id)
-    } else {
-        format!("{} from {}", user(&request.id), user(&request.from))
-    }
-}
 
 impl Service {
     pub(super) async fn inspect_user(&self, request: &InspectRequest) -> Result<InspectResponse, Status> {
@@ -144,13 +134,6 @@ impl Service {
     fn own_failure(&self, error: &str) -> NodeFailure {
         NodeFailure { node_id: self.parts.cluster.me.node.to_string(), error: error.to_owned() }
     }
-}
-
-/// Returns an id without `subject:`, and whether it had that.
-fn without_prefix(id: &str) -> (&str, bool) {
-    let id = unquoted(id);
-    let prefixed = id.split_once(':').filter(|(prefix, _)| prefix.eq_ignore_ascii_case("subject"));
-    prefixed.map_or((id, false), |(_, name)| (unquoted(name), true))
 }
 
 /// Returns the query for all that an id may stand for.
