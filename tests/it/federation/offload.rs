@@ -90,6 +90,32 @@ async fn only_a_mailbox_with_offloaded_blobs_waits_for_their_region_and_not_if_t
 
 #[apply(on_both_backends)]
 #[tokio::test]
+async fn blobs_that_were_offloaded_to_the_recipients_region_wait_for_earlier_ones_in_a_third() {
+    let regions = federated_clusters_with(&[1, 1, 1], &[STORAGE], &[vec![], vec![HUGE_STORAGE], vec![]]).await;
+    let (us, eu, ap) = (&regions[0][0], &regions[1][0], &regions[2][0]);
+    fill(ap, 0, 3).await;
+    fill(us, 3, 3).await;
+    knows_of(us, eu).await;
+    until_async("the blobs have moved", async || {
+        us.node().mailbox.offload(Goal::Fast(0.0), |_| {}).await.unwrap();
+        us.node().mailbox.blobs().await == Ok(0)
+    })
+    .await;
+
+    let federation = FakeFederation::transparent(eu);
+    federation.be_patient();
+    let searches = Gate::install(
+        ap,
+        |body| matches!(body, Body::MailHolds(search) if search.mailboxes[..] == MailboxKey::blobs(&id('b')).0),
+    );
+    let mut recipient = TestMailbox::plain(eu.public, &id('b')).await;
+    until("the search has arrived", || searches.count() >= 1).await;
+    searches.open();
+    assert_eq!(Vec::from_iter(read(&mut recipient, 6).await.into_iter().map(|(number, _)| number)), [0, 1, 2, 3, 4, 5]);
+}
+
+#[apply(on_both_backends)]
+#[tokio::test]
 async fn a_connected_recipient_gets_offloaded_blobs_that_are_older_than_its_cursor_once() {
     // The second cluster does not report its sessions to the first.
     let each = [vec![ZERO_THRESHOLD], vec![NO_PEERS, HUGE_STORAGE]];

@@ -1,17 +1,23 @@
-//! Limits of the pages that federated clusters request, also if they do not read them.
+//! The pages that federated clusters request: their limits, also if they are not read, and what they say of a loss.
+
+use std::sync::Arc;
 
 use futures::TryFutureExt;
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use tonic::{Code, Streaming};
 use waystation::cluster::federation_api::ClusterName;
-use waystation::cluster::proto::{self, MailPlace, PullPage, PullRequest, frame::Body, reply};
+use waystation::cluster::links::MailboxHandler;
+use waystation::cluster::proto::{self, MailMoved, MailMoving, MailPlace, PullPage, PullRequest, frame::Body, reply};
+use waystation::cluster::roll::{Expected, RollCall};
+use waystation::domain::ids::{NodeId, StoreId};
 use waystation::domain::mailbox::{BlobId, MailboxKey};
 use waystation::federation::proto::{Mail, frame};
 
 use crate::support::application::{Application, handshake};
 use crate::support::backends::{apply, on_both_backends};
 use crate::support::fake_cluster::{FakeLink, narrow_connection, patient_node, pull_on, pull_unread};
-use crate::support::federation::is_federated;
+use crate::support::federation::{federated_clusters_with, is_federated};
+use crate::support::intercept::replace_mailbox_handler;
 use crate::support::{LONG_TIMEOUT, TestNode, id, in_time, until_async};
 
 /// A node that stores `count` blobs of these sizes for `b`, and their ids.
@@ -150,4 +156,48 @@ async fn frames_of_a_caller_with_too_long_names_are_refused() {
     assert!(matches!(caller.next_reply().await, (3, reply::Body::Located(_))));
     caller.send(4, locates(321));
     assert!(matches!(caller.next_reply().await, (4, reply::Body::Failed(_))));
+}
+
+/// Gives a node a loss at the moment at which it is asked for a page.
+struct Losing(Arc<dyn MailboxHandler>, Arc<RollCall>, NodeId);
+
+impl MailboxHandler for Losing {
+    fn pull(&self, store: Option<StoreId>, request: PullRequest) -> BoxFuture<'static, Result<PullPage, String>> {
+        let (service, roll, node) = (self.0.clone(), self.1.clone(), self.2.clone());
+        Box::pin(async move {
+            // The node's ledger, which knows of no loss, overwrites this each second.
+            loop {
+                roll.expect(Expected { with_losses: [node.clone()].into(), ..Expected::default() });
+                let page = service.pull(store.clone(), request.clone()).await?;
+                if page.is_in_doubt {
+                    return Ok(page);
+                }
+                tokio::task::yield_now().await;
+            }
+        })
+    }
+
+    fn store_moved(&self, blobs: Vec<MailMoving>) -> BoxFuture<'static, Vec<MailMoved>> {
+        self.0.store_moved(blobs)
+    }
+
+    fn store_offered(&self, blobs: Vec<MailMoving>) -> BoxFuture<'static, Vec<MailMoved>> {
+        self.0.store_offered(blobs)
+    }
+}
+
+#[tokio::test]
+async fn a_backlog_is_incomplete_if_a_store_of_another_region_has_a_loss_after_the_search() {
+    let regions = federated_clusters_with(&[1, 1], &[], &[vec![], vec![]]).await;
+    let (us, eu) = (&regions[0][0], &regions[1][0]);
+    // The blob is too large to come along with the answer to the search.
+    Application::idle(eu.public, handshake(&id('a'))).await.store("m", &id('b'), &[7; 100_000]).await;
+    let end = async || Application::open(us.public, handshake(&id('b'))).await.backlog().await.1;
+    until_async("the backlog is complete", async || end().await == "complete").await;
+
+    let cluster = &eu.node().cluster;
+    let losing =
+        Losing(cluster.links.mailbox_handler().unwrap(), cluster.roll.clone(), cluster.nodes().me.node.clone());
+    replace_mailbox_handler(eu, Arc::new(losing));
+    assert_eq!(end().await, "unavailable");
 }

@@ -83,11 +83,17 @@ impl Delivery {
     }
 
     /// Returns the clusters to which this node's store has moved blobs of a mailbox, and hints for the blobs in those
-    /// with a public URL.
+    /// with a public URL. A store that has been given offloaded blobs names all clusters, because any of them may have
+    /// earlier blobs of the same senders.
     async fn hints_here(&self, mailbox: MailboxKey) -> Result<MailHinted, StoreError> {
         let mut hinted = MailHinted::default();
         let Some(federation) = self.context.federation() else { return Ok(hinted) };
-        for entry in self.store.moved_blobs(mailbox, MAX_HINTS).await? {
+        let (has_offloaded, moved) =
+            tokio::try_join!(self.store.has_offloaded_blobs(), self.store.moved_blobs(mailbox, MAX_HINTS))?;
+        if has_offloaded {
+            hinted.clusters = federation.all_clusters().iter().map(|cluster| cluster.0.to_string()).collect();
+        }
+        for entry in moved {
             let Some(cluster) = Target::cluster_in(&entry.destination).filter(|_| !entry.ack_pending) else {
                 continue;
             };

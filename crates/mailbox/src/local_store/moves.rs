@@ -12,9 +12,15 @@ use moka::sync::Cache;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::LocalStore;
 use waystation_domain::clock::Millis;
 use waystation_domain::ids::{NodeRun, StoreId};
 use waystation_domain::mailbox::MailboxKey;
+use waystation_platform::time;
+use waystation_store::{Record, RecordKind, StoreError};
+
+/// How often at most the store records that a blob of another cluster has arrived.
+const NOTE_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// How long a move is recent. After this time, the other store has announced the blobs itself.
 const REPORT_TIME: Duration = Duration::from_secs(30);
@@ -34,6 +40,10 @@ pub struct Moves {
     pub has_changed: AtomicBool,
     /// The number of blobs that have moved to this store.
     pub arrived: AtomicU64,
+    /// The number of blobs that this node has moved away.
+    pub departed: AtomicU64,
+    /// When this node last wrote the record that [`LocalStore::has_offloaded_blobs`] reads.
+    offloads_noted: AtomicU64,
     /// See [`MailboxService::take_departures`](crate::MailboxService::take_departures).
     pub departures: Mutex<BTreeMap<NodeRun, Millis>>,
 }
@@ -45,9 +55,33 @@ impl Default for Moves {
             targets,
             has_changed: AtomicBool::new(true),
             arrived: AtomicU64::default(),
+            departed: AtomicU64::default(),
+            offloads_noted: AtomicU64::default(),
             departures: Mutex::default(),
         }
     }
+}
+
+impl LocalStore {
+    /// Records that the store gets a blob which another cluster has offloaded. Call this before storing it.
+    pub async fn note_offloaded_blob(&self) -> Result<(), StoreError> {
+        let (now, noted) = (time::now(), &self.moves.offloads_noted);
+        if now.since(Millis(noted.load(Ordering::Relaxed))) >= NOTE_INTERVAL {
+            let record = Record::until(Vec::new(), now.plus(self.context.config.ttl).plus(NOTE_INTERVAL));
+            self.records.put(offloaded_key(), record, now).await?;
+            noted.store(now.0, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Whether the store may have blobs that other clusters have offloaded.
+    pub async fn has_offloaded_blobs(&self) -> Result<bool, StoreError> {
+        Ok(self.records.get(&offloaded_key(), time::now()).await?.is_some())
+    }
+}
+
+fn offloaded_key() -> bytes::Bytes {
+    format!("{}offloaded", RecordKind::Lease.prefix()).into()
 }
 
 impl Moves {

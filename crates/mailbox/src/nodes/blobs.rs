@@ -138,6 +138,10 @@ impl Nodes {
         }
         match page {
             Ok(page) => {
+                // The store may have lost its disk since the search, and another region cannot see that otherwise.
+                if page.is_in_doubt && matches!(from, Remote::Cluster(_)) {
+                    session.delivery.lock().backlog.is_unavailable = true;
+                }
                 let pulled = self.decode_page(page, &from, sent);
                 span::pull(timer, &pulled.page.blobs, store.as_str());
                 session.delivery.lock().set_clock_lead(holder, pulled.clock_lead);

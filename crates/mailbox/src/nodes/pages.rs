@@ -48,7 +48,9 @@ impl Nodes {
         };
         span::read(timer, &page.blobs);
         let moved_to = self.moves_of(mailbox).await?;
+        let cluster = &self.context.cluster;
         Ok(PullPage {
+            is_in_doubt: !page.more && cluster.roll.now().in_doubt.contains(&Target::Store(cluster.store.clone())),
             blobs: page.blobs.into_iter().map(convert::blob).collect(),
             more: page.more,
             now_ms: time::now().0,

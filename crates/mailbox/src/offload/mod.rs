@@ -75,6 +75,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, RwLock, Semaphore};
+use tokio::time::Instant;
 
 use super::acks::Acks;
 use super::context::Context;
@@ -114,6 +115,9 @@ struct Settings {
 
 /// Interval between checks of the threshold, unless a new blob needs room sooner.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The longest pause between the rounds of a store that stays above its threshold in an idle cluster.
+const LONGEST_REST: Duration = Duration::from_secs(60);
 
 /// Interval between checks of the threshold while another node of this store is moving blobs away.
 const SIBLING_WAIT: Duration = Duration::from_millis(250);
@@ -189,6 +193,7 @@ impl Offload {
 
     async fn keep_below(self: &Arc<Self>) {
         let (rounds, mut stored) = (&self.store.offloads, 0);
+        let (mut uses, mut changed, mut tried) = (Vec::new(), Instant::now(), Instant::now());
         loop {
             let is_requested = tokio::select! {
                 is_requested = rounds.next(Duration::MAX) => is_requested,
@@ -199,7 +204,16 @@ impl Offload {
             let reported = StorageCapacity { used, max: self.context.quota().total_bytes };
             let stored_before = std::mem::replace(&mut stored, self.context.metrics.mailbox.stored.get());
             let is_growing = is_requested || stored > stored_before;
-            if is_requested || reported.bytes_above(self.settings.threshold) > 0 {
+            let mut now_used = self.reported_uses();
+            now_used.sort_unstable();
+            now_used.push(used);
+            if std::mem::replace(&mut uses, now_used) != uses || is_growing {
+                changed = Instant::now();
+            }
+            // While no store changes, another round would only get the same answers, so they become rarer.
+            let is_due = tried.elapsed() >= (changed.elapsed() / 2).saturating_sub(CHECK_INTERVAL).min(LONGEST_REST);
+            if is_requested || (is_due && reported.bytes_above(self.settings.threshold) > 0) {
+                tried = Instant::now();
                 let failed = |error: &StoreError| self.context.loop_failed("offload", "offload", error);
                 rounds.run(async { self.relieve(is_growing).await.inspect_err(failed) }).await;
             }

@@ -268,6 +268,9 @@ impl Offload {
     /// Imports a blob and announces it. Returns `None` if a purge has covered it meanwhile.
     pub(super) async fn store_arrival(&self, arrival: &Arrival, quota: Quota) -> Result<Option<Import>, StoreError> {
         let TransferBlob { mailbox, position, .. } = arrival.blob;
+        if arrival.blob.hops > 0 {
+            self.store.note_offloaded_blob().await?;
+        }
         let imported = self.store.blobs.import(arrival.blob.clone(), quota, self.context.moment()).await?;
         let id = match imported {
             Import::Stored => position.id,

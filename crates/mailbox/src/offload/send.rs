@@ -1,5 +1,6 @@
 //! Sends a batch of blobs to a target, and handles its answer for each blob.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::try_join_all;
@@ -124,6 +125,7 @@ impl Offload {
             }
         }
         self.context.count_blobs(0, sent.blobs);
+        self.store.moves.departed.fetch_add(sent.blobs, Ordering::Relaxed);
         self.owe_acks(target, acknowledged).await?;
         let metrics = &self.context.metrics.offload;
         match (target, transfer.here) {
