@@ -75,7 +75,8 @@ impl Attachment<'_> {
         let history = self.world.history.borrow();
         let is_since = |time: Option<Duration>| time.is_none_or(|time| time + history.purge_error >= self.begun);
         let is_erased = history.purges.iter().any(|it| it.erases && it.mailbox == self.owner && is_since(it.answered));
-        if answer.text("reason") == "not_found" && !is_erased && history.last_loss.is_none_or(|at| at < self.begun) {
+        let may_be_lost = history.lacks_witness || history.last_loss.is_some_and(|at| at >= self.begun);
+        if answer.text("reason") == "not_found" && !is_erased && !may_be_lost {
             self.fail("a stored attachment is called gone");
         }
         answer.text("status") != "Failed"

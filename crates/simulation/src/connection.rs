@@ -58,8 +58,10 @@ impl Connection {
     /// Connects without a handshake.
     pub async fn dial(world: &World, user: usize) -> Option<Self> {
         let region = rand::random_ratio(3, 4).then_some(world.users[user].home);
-        let nodes = world.nodes.iter().filter(|node| !node.is_in_memory && region.is_none_or(|it| it == node.region));
-        let node = nodes.filter(|node| node.process.borrow().is_some()).choose(&mut rand::rng())?;
+        let ready = world.nodes.iter().filter(|node| !node.is_in_memory && node.process.borrow().is_some());
+        let next = world.users[user].next_node.take().and_then(|next| ready.clone().find(|node| node.number == next));
+        let any = || ready.filter(|node| region.is_none_or(|it| it == node.region)).choose(&mut rand::rng());
+        let node = next.or_else(any)?;
         let mut tcp = timeout(PATIENCE, TcpStream::connect((node.machine.ip, CLIENT_PORT))).await.ok()?.ok()?;
         tcp.write_u8(user as u8 + 1).await.ok()?;
         Some(Self { node: node.number, tcp, unread: BytesMut::new() })

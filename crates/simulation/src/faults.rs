@@ -39,11 +39,15 @@ pub async fn cause(world: Rc<World>) -> anyhow::Result<()> {
 /// Erases a user now and then. If the operator is told that all stores have done it, none may have that user's mail.
 pub async fn erase(world: Rc<World>) {
     while has_faults() {
-        linger(1_000..=15_000).await;
+        tokio::select! {
+            () = linger(1_000..=25_000) => {}
+            _ = world.next_change(), if rand::random_bool(0.5) => {}
+        }
         let is_well = |node: &&Rc<Node>| !world.troubles.borrow().present().any(|it| it.is_of(node.number));
         let Some(node) = world.nodes.iter().filter(is_well).choose(&mut rand::rng()) else { continue };
         let Some(process) = node.process() else { continue };
-        let user = rand::random_range(0..world.plan.users);
+        let waiting = world.stored_messages().map(|(number, _)| world.history.borrow().messages[number].to);
+        let Some(user) = waiting.choose(&mut rand::rng()) else { continue };
         let (id, key) = (world.users[user].id.clone(), world.users[user].key.public_key().0);
         trace::note(About::User(user), format_args!("the operator erases u{user} at {}", node.name()));
         let purge = world.history.borrow_mut().begin_purge(user, true);
@@ -59,6 +63,7 @@ pub async fn erase(world: Rc<World>) {
         if erased.is_ok_and(|is_everywhere| is_everywhere)
             && let Some((number, holder)) = world.stored_messages().find(|(number, _)| is_covered(*number))
             && !history.messages[number].has_returned
+            && !history.lacks_witness
         {
             world.fail_message(
                 number,
@@ -172,16 +177,18 @@ impl World {
         note(node, why);
         self.power.borrow_mut().push(Power::Off(node.number));
         // The step in which this is asked for still runs to its end.
-        sleep(Duration::from_millis(20)).await;
+        sleep(Duration::from_millis(80)).await;
     }
 
     async fn switch_on(&self, node: &Node) {
         note(node, "starts");
         self.power.borrow_mut().push(Power::On(node.number));
+        self.changed.send_replace(node.number);
         match within(STEP_TIME, || node.process.borrow().is_some()).await {
             true => note(node, "is ready"),
             false => self.fail([], format_args!("a node does not become ready ({})", node.name())),
         }
+        self.changed.send_replace(node.number);
     }
 
     /// Has the node leave service, and returns whether it says that it has handed everything over.
@@ -204,6 +211,7 @@ impl World {
         let trouble = if is_last { Trouble::Down(node.number) } else { Trouble::Replaced(node.number) };
         self.begin(trouble);
         if self.drain(node, true).await {
+            self.check_witnesses(node, trouble);
             self.switch_off(node, "has handed everything over, and gets an empty disk").await;
             node.disk.replace(Disk::empty()?);
             if self.plan.faults.contains(&Fault::WrongClock) {
@@ -211,11 +219,23 @@ impl World {
             }
             sleep(random_time(500..=5_000) + self.clock_range()).await;
             self.switch_on(node).await;
+            self.check_witnesses(node, trouble);
         } else {
             self.reboot(node, "has stopped with data left", None).await;
         }
         self.end(trouble);
         Ok(())
+    }
+
+    /// Notes if a node is replaced out of sight of all its neighbours. They then take its empty disk for a lost one,
+    /// and it cannot know that they exist.
+    fn check_witnesses(&self, node: &Node, own: Trouble) {
+        let is_apart = |other: &Rc<Node>| {
+            let parts = |it: Trouble| it != own && it.parts(node.number, other.number);
+            self.troubles.borrow().recent(Duration::from_secs(5)).any(parts)
+        };
+        let has_neighbours = self.neighbours(node.number).next().is_some();
+        self.history.borrow_mut().lacks_witness |= has_neighbours && self.neighbours(node.number).all(is_apart);
     }
 
     /// Starts a node with an empty disk. The operator accepts the loss, or finds the old disk.
@@ -294,7 +314,8 @@ impl World {
             let is_reported = process.metrics.problems.losses().iter().any(|loss| loss.subject == node.name());
             let Some(dismissals) = process.dismissals.filter(|_| is_reported) else { continue };
             note(node, format_args!("has a loss, which the operator dismisses at {}", other.name()));
-            if self.history.borrow().last_loss.is_none() && !node.is_in_memory {
+            let is_founded = self.history.borrow().last_loss.is_some() || self.history.borrow().lacks_witness;
+            if !is_founded && !node.is_in_memory {
                 self.fail([], format_args!("a loss is reported although no disk was lost ({})", node.name()));
             }
             for message in &mut self.history.borrow_mut().messages {
@@ -319,6 +340,7 @@ impl World {
 
     /// Holds or releases the lines that a trouble concerns, each of which may have others too.
     fn switch_lines(&self, changed: Trouble) {
+        self.changed.send_replace(changed.node());
         let present: Vec<_> = self.troubles.borrow().present().collect();
         let switch = |a, b, is_held| if is_held { turmoil::hold(a, b) } else { turmoil::release(a, b) };
         for one in &self.nodes {

@@ -59,7 +59,7 @@ impl World {
         let is_due = |message: &Message| {
             message.to == user && message.stored.is_some_and(|it| it.time < asked) && !history.may_be_gone(message)
         };
-        let mut messages = history.messages.iter().enumerate();
+        let mut messages = history.messages.iter().enumerate().filter(|_| !history.lacks_witness);
         if let Some((number, message)) = messages.find(|(at, it)| is_due(it) && !session.delivered.contains(at)) {
             let what = if message.lost_with.is_some() { "a lost message" } else { "a stored message" };
             self.fail_message(number, format_args!("a backlog is called complete without {what}"));

@@ -24,8 +24,9 @@ use crate::troubles::Trouble;
 use crate::world::{Power, World, within};
 use crate::{attachments, stores, users};
 
-/// The step of simulated time. Packets arrive only between steps, but timers are exact to a millisecond.
-const TICK: Duration = Duration::from_millis(10);
+/// The steps of simulated time in milliseconds, of which a seed chooses one. Packets arrive only between steps, but
+/// timers are exact to a millisecond.
+const TICKS: [u64; 3] = [10, 25, 40];
 
 /// How long the relay may take for each thing that it owes after the faults.
 const DUTY_TIME: Duration = Duration::from_secs(75);
@@ -85,7 +86,7 @@ fn simulate(seed: u64, prints_all: bool) -> anyhow::Result<bool> {
 fn build(world: &Rc<World>, seed: u64) -> Sim<'static> {
     let mut sim = turmoil::Builder::new()
         .rng_seed(seed)
-        .tick_duration(TICK)
+        .tick_duration(Duration::from_millis(pick(&TICKS)))
         .simulation_duration(Duration::from_secs(1800))
         .max_message_latency(Duration::from_millis(pick(&[1, 30, 80])))
         .tcp_capacity(4096)

@@ -19,6 +19,14 @@ pub enum Trouble {
 }
 
 impl Trouble {
+    /// The node that has it, or one of the two.
+    pub fn node(self) -> usize {
+        match self {
+            Self::Down(node) | Self::Paused(node) | Self::Slow(node) | Self::Replaced(node) => node,
+            Self::Cut(node, _) | Self::Unlinked(node, _) => node,
+        }
+    }
+
     pub fn is_of(self, node: usize) -> bool {
         matches!(self, Self::Down(it) | Self::Paused(it) | Self::Slow(it) | Self::Replaced(it) if it == node)
     }

@@ -1,6 +1,7 @@
 //! What users do with their mailboxes, and what a stranger tries.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -37,13 +38,18 @@ struct Visit<'a> {
 
 /// Connects, sends and reads until the faults end.
 pub async fn live(world: Rc<World>, user: usize) {
-    let mut unanswered = Vec::new();
+    let (mut unanswered, next_node) = (Vec::new(), &world.users[user].next_node);
+    // Such a user goes wherever a fault begins or ends, and leaves mail waiting.
+    let is_restless = rand::random_ratio(2, 5);
     while has_faults() {
         if let Some(mut visit) = Visit::begin(&world, user).await {
-            visit.stay(std::mem::take(&mut unanswered)).await;
+            visit.stay(std::mem::take(&mut unanswered), is_restless).await;
             unanswered = visit.end();
         }
-        linger(0..=pick(&[500, 500, 5_000, 30_000])).await;
+        tokio::select! {
+            () = linger(0..=pick(&[500, 500, 5_000, 30_000]) * u64::from(next_node.get().is_none())) => {}
+            node = world.next_change(), if is_restless => next_node.set(Some(node)),
+        }
     }
 }
 
@@ -121,7 +127,7 @@ impl<'a> Visit<'a> {
             .collect()
     }
 
-    async fn stay(&mut self, unanswered: Vec<usize>) -> Option<()> {
+    async fn stay(&mut self, unanswered: Vec<usize>, is_restless: bool) -> Option<()> {
         for number in unanswered.into_iter().filter(|_| rand::random()) {
             self.world.history.borrow_mut().messages[number].is_repeated = true;
             self.send(number).await?;
@@ -129,13 +135,23 @@ impl<'a> Visit<'a> {
         let end = Instant::now() + random_time(500..=pick(&[3_000, 20_000, 70_000]));
         // Some clients acknowledge at once, some later, and some leave everything where it is.
         let (is_prompt, acknowledges) = pick(&[(true, true), (true, true), (false, true), (false, false)]);
-        let mut next = Instant::now() + random_time(0..=3_000);
+        let (is_prompt, acknowledges) = (is_prompt && !is_restless, acknowledges && !is_restless);
+        let (world, mut next) = (self.world, Instant::now() + random_time(0..=3_000));
+        let mut change = pin!(world.next_change());
         while Instant::now() < end && has_faults() {
             tokio::select! {
                 frame = self.connection.next() => self.handle(frame?),
                 () = sleep_until(next) => {
                     next += random_time(500..=6_000);
                     self.act(acknowledges).await?;
+                }
+                node = &mut change, if is_restless => {
+                    if world.plan.has(Habit::Purge) && rand::random() {
+                        self.purge().await?;
+                        self.await_answers().await?;
+                    }
+                    world.users[self.user].next_node.set(Some(node).filter(|_| rand::random_ratio(2, 3)));
+                    return None;
                 }
             }
             if is_prompt {
@@ -149,11 +165,7 @@ impl<'a> Visit<'a> {
     async fn act(&mut self, acknowledges: bool) -> Option<()> {
         let plan = &self.world.plan;
         match rand::random_range(0..20) {
-            0 | 1 if plan.has(Habit::Purge) => {
-                self.note("purges");
-                let purge = self.world.history.borrow_mut().begin_purge(self.user, false);
-                self.request(json!({ "type": "PurgeRequest" }), Request::Purge(purge)).await
-            }
+            0 | 1 if plan.has(Habit::Purge) => self.purge().await,
             2 if plan.has(Habit::Refuse) && !self.unacknowledged.is_empty() => {
                 let (number, blob) = self.unacknowledged[0].clone();
                 let sender = self.world.history.borrow().messages[number].from;
@@ -176,6 +188,12 @@ impl<'a> Visit<'a> {
                 Some(())
             }
         }
+    }
+
+    async fn purge(&mut self) -> Option<()> {
+        self.note("purges");
+        let purge = self.world.history.borrow_mut().begin_purge(self.user, false);
+        self.request(json!({ "type": "PurgeRequest" }), Request::Purge(purge)).await
     }
 
     fn compose(&self, to: usize) -> usize {

@@ -7,12 +7,13 @@ use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::Duration;
 
+use tokio::sync::watch;
 use waystation::crypto::ed25519::SigningKey;
 
 use crate::history::History;
 use crate::machine;
 use crate::node::Node;
-use crate::plan::Plan;
+use crate::plan::{Plan, pick};
 use crate::trace::{self, About};
 use crate::troubles::Troubles;
 
@@ -23,6 +24,8 @@ pub struct User {
     pub key: SigningKey,
     pub id: String,
     pub home: usize,
+    /// The node that the user tries next, if it is not left to chance.
+    pub next_node: Cell<Option<usize>>,
     /// The connection on which the user reads now.
     pub session: RefCell<Option<Session>>,
 }
@@ -53,6 +56,8 @@ pub struct World {
     pub users: Vec<User>,
     pub history: RefCell<History>,
     pub troubles: RefCell<Troubles>,
+    /// The node at which a fault has last begun or ended.
+    pub changed: watch::Sender<usize>,
     pub power: RefCell<Vec<Power>>,
     /// For each node, when its store was last more than two fifths full.
     pub last_filled: Vec<Cell<Duration>>,
@@ -66,7 +71,7 @@ impl World {
         let user = |_| {
             let key = SigningKey::from_seed(&rand::random())?;
             let (id, home) = (hex::encode(key.public_key().0), rand::random_range(0..plan.regions));
-            anyhow::Ok(User { key, id, home, session: RefCell::default() })
+            anyhow::Ok(User { key, id, home, next_node: Cell::default(), session: RefCell::default() })
         };
         // Each of two clocks may be set from one end of its range to the other, and the lines take time too.
         let purge_error = Duration::from_millis(4 * plan.clock_error_ms.unsigned_abs() + 500);
@@ -75,6 +80,7 @@ impl World {
             users: (0..=plan.users).map(user).collect::<Result<_, _>>()?,
             history: History { purge_error, ..History::default() }.into(),
             troubles: RefCell::default(),
+            changed: watch::Sender::default(),
             power: RefCell::default(),
             last_filled: vec![Cell::default(); machines.len()],
             failure: RefCell::default(),
@@ -88,6 +94,17 @@ impl World {
 
     pub fn neighbours(&self, node: usize) -> impl Iterator<Item = &Rc<Node>> {
         self.nodes.iter().filter(move |other| other.region == self.nodes[node].region && other.number != node)
+    }
+
+    /// Returns a node shortly after a fault has begun or ended there. Most of the relay's mistakes need a request at
+    /// such a moment, which chance alone would seldom hit.
+    pub async fn next_change(&self) -> usize {
+        let mut changes = self.changed.subscribe();
+        // The sender lives as long as the run.
+        drop(changes.changed().await);
+        let node = *changes.borrow();
+        linger(0..=pick(&[50, 1_200, 4_000])).await;
+        node
     }
 
     /// Ends the run after this step, unless it has failed already.
