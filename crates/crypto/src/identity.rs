@@ -28,7 +28,7 @@ pub const NONCE_BYTES: usize = 24;
 /// Length of the authentication tag at the start of a box, in bytes.
 pub const TAG_BYTES: usize = 16;
 
-/// The most shared keys that an identity remembers. Agreeing on one takes as long as decrypting a hundred short messages.
+/// The most shared keys that an identity remembers. Agreeing on one takes far longer than decrypting a message.
 const MAX_SHARED_KEYS: usize = 4096;
 
 /// The id of a client and of its mailbox, which is its public key. It is written as 64 hex digits in lower case.
