@@ -31,7 +31,7 @@ const client = connect({{
   onMessage: ({{ from, text }}) => client.send(from, `${{text()}}, and back`),
   onAttachment: async ({{ from, attachment }}) => {{
     const data = await new Response(attachment.stream()).arrayBuffer();
-    await client.sendAttachment(from, new File([data], `returned ${{attachment.name}}`));
+    await client.sendAttachment([from], new File([data], `returned ${{attachment.name}}`));
   }},
 }});
 console.log(identity.id);
