@@ -21,6 +21,11 @@ export function parseKey(input: unknown, name: string): string {
   return digits;
 }
 
+/** Checks only the form, because it takes long to find out whether the id is a key; see `Identity.meet`. */
+export function parseRecipient(input: unknown): string {
+  return parseKey(input, "the recipient's id");
+}
+
 export function isMultiaddr(address: string): boolean {
   return /^\/\w/.test(address);
 }

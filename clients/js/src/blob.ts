@@ -80,14 +80,19 @@ export function sealPrefix(identity: Identity, to: string, chunk: Chunk, body: B
   return envelope(2, identity, to, concatBytes(kind, encode(identity, to, { ...chunk, data: body.keyAndHash })));
 }
 
+/** Returns the id whose key `openChunk` will need, if the blob is long enough to have a box. */
+export function claimedSenderOf(blob: Uint8Array): string | undefined {
+  return blob.length >= BOX_AT + BOX_OVERHEAD ? bytesToHex(blob.subarray(1, BOX_AT)) : undefined;
+}
+
 /** Throws unless the blob is a valid chunk that its sender has sealed for this identity. */
 export function openChunk(identity: Identity, blob: Uint8Array): ReceivedChunk {
   const [version = 0] = blob;
-  const from = bytesToHex(blob.subarray(1, BOX_AT));
-  if (version === 1 && blob.length >= BLOB_OVERHEAD) {
+  const from = claimedSenderOf(blob);
+  if (from && version === 1 && blob.length >= BLOB_OVERHEAD) {
     return decode(identity, from, identity.unbox(from, blob.subarray(BOX_AT)));
   }
-  if (version > 1 && blob.length >= BOX_AT + BOX_OVERHEAD) {
+  if (from && version > 1) {
     const prefix = tryUnbox(identity, from, blob.subarray(BOX_AT, PREFIX_BYTES));
     if (version === 2 && prefix && prefix[0]! <= KIND.pointer) {
       return openShared(identity, from, prefix, blob.subarray(PREFIX_BYTES));

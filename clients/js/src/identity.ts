@@ -6,14 +6,16 @@ import { ed25519, x25519 } from "@noble/curves/ed25519.js";
 import { invalid, parseKey, SECRET_PREFIX } from "./arguments.js";
 import { Lru } from "./lru.js";
 import { checkPlatform } from "./platform.js";
+import { type Exchange, exchanger, isPublicKey } from "./primitives.js";
 import { decodeSecret, encodeSecret } from "./secret.js";
+import { timeSlice } from "./slices.js";
 
 const NONCE_BYTES = 24;
 const TAG_BYTES = 16;
 export const BOX_OVERHEAD = NONCE_BYTES + TAG_BYTES;
 
 /** A key agreement costs far more than the encryption of a small message, so its result is cached. */
-const CACHED_KEYS = 2000;
+const CACHED_KEYS = 10_000;
 
 /** A key pair, and thereby a mailbox. Logging it or converting it to JSON shows only the id. */
 export class Identity {
@@ -21,6 +23,8 @@ export class Identity {
   readonly id: string;
   readonly #seed: Uint8Array;
   readonly #sharedKeys = new Lru<Uint8Array>(CACHED_KEYS);
+  readonly #agreeing = new Map<string, Promise<void>>();
+  #exchange?: Exchange;
 
   private constructor(seed: Uint8Array) {
     this.#seed = seed;
@@ -69,11 +73,15 @@ export class Identity {
     return ed25519.sign(bytes, this.#seed);
   }
 
-  /** @internal Returns the id in lower case, or throws if nothing can be encrypted for it. */
-  parseRecipient(input: unknown): string {
-    const id = parseKey(input, "the recipient's id");
-    this.#sharedKey(id);
-    return id;
+  /**
+   * @internal Agrees on the key for an id without blocking the thread, as `box` and `unbox` would for a new one.
+   * Rejects with `invalid_argument` if the id is no key.
+   */
+  async meet(other: string): Promise<void> {
+    if (this.#sharedKeys.use(other)) return;
+    const agreeing = this.#agreeing.get(other) ?? this.#agree(other).finally(() => this.#agreeing.delete(other));
+    this.#agreeing.set(other, agreeing);
+    await agreeing;
   }
 
   /** @internal Returns a random nonce, followed by the box. */
@@ -88,31 +96,33 @@ export class Identity {
     return xsalsa20poly1305(this.#sharedKey(other), nonce).decrypt(box.subarray(NONCE_BYTES));
   }
 
+  async #agree(other: string): Promise<void> {
+    await timeSlice();
+    this.#exchange ??= exchanger(ed25519.utils.toMontgomerySecret(this.#seed));
+    this.#remember(other, await this.#exchange(toMontgomery(other)));
+  }
+
   #sharedKey(other: string): Uint8Array {
-    const key = this.#sharedKeys.get(other) ?? agree(this.#seed, other);
+    const known = this.#sharedKeys.use(other);
+    if (known) return known;
+    const secret = ed25519.utils.toMontgomerySecret(this.#seed);
+    return this.#remember(other, x25519.getSharedSecret(secret, toMontgomery(other)));
+  }
+
+  /** Derives the key from the result of X25519, as `crypto_box_beforenm` does. */
+  #remember(other: string, point: Uint8Array): Uint8Array {
+    const key = new Uint8Array(32);
+    hsalsa(u32(new TextEncoder().encode("expand 32-byte k")), u32(point), new Uint32Array(4), u32(key));
     this.#sharedKeys.set(other, key);
     return key;
   }
 }
 
-/** Like libsodium, this refuses keys that no seed yields. */
-function isPublicKey(id: string): boolean {
-  try {
-    const point = ed25519.Point.fromHex(id);
-    return !point.isSmallOrder() && point.isTorsionFree();
-  } catch {
-    return false;
-  }
-}
-
-/** Is `crypto_box_beforenm` on the X25519 forms of the keys. */
-function agree(seed: Uint8Array, id: string): Uint8Array {
-  if (!isPublicKey(id)) throw invalid("the id is not an Ed25519 public key; check it for typing errors");
+/** Returns the X25519 form of an id. */
+function toMontgomery(id: string): Uint8Array {
   const publicKey = hexToBytes(id);
-  const point = x25519.getSharedSecret(ed25519.utils.toMontgomerySecret(seed), ed25519.utils.toMontgomery(publicKey));
-  const key = new Uint8Array(32);
-  hsalsa(u32(new TextEncoder().encode("expand 32-byte k")), u32(point), new Uint32Array(4), u32(key));
-  return key;
+  if (!isPublicKey(publicKey)) throw invalid("the id is not an Ed25519 public key; check it for typing errors");
+  return ed25519.utils.toMontgomery(publicKey);
 }
 
 export function parseIdentity(input: unknown): Identity {

@@ -1,4 +1,4 @@
-/** A bounded map, which evicts the entry that was set longest ago. */
+/** A bounded map, which evicts the entry that was set or used longest ago. */
 export class Lru<V> {
   readonly #entries = new Map<string, V>();
 
@@ -6,6 +6,13 @@ export class Lru<V> {
 
   get(key: string): V | undefined {
     return this.#entries.get(key);
+  }
+
+  /** Like `get`, and makes the entry the last to be evicted. */
+  use(key: string): V | undefined {
+    const value = this.#entries.get(key);
+    if (value !== undefined) this.set(key, value);
+    return value;
   }
 
   /** Returns the key that was evicted, if any. */

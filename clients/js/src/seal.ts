@@ -1,4 +1,4 @@
-import { parseContents } from "./arguments.js";
+import { parseContents, parseRecipient } from "./arguments.js";
 import { sealChunk } from "./blob.js";
 import { type Identity, parseIdentity } from "./identity.js";
 import { messageId, Numbering } from "./numbering.js";
@@ -8,7 +8,8 @@ const numberings = new WeakMap<Identity, Numbering>();
 
 /** Encrypts a message as one blob for a post. To retry, post the same `body`: sealing again makes another message. */
 export function seal(from: Identity, to: string, contents: Contents): Sealed {
-  const recipient = parseIdentity(from).parseRecipient(to);
+  parseIdentity(from);
+  const recipient = parseRecipient(to);
   const data = parseContents(contents);
   const numbering = numberings.get(from) ?? new Numbering();
   numberings.set(from, numbering);

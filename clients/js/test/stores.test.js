@@ -162,8 +162,9 @@ test("the record of handled messages is bounded, and forgets the oldest first", 
   const [store, identity] = [memoryStore(), Identity.generate()];
   const handled = new Handled(new Records(store, identity, assert.fail), assert.fail);
   const message = (stream, sequence) => ({ from: identity.id, stream, sequence });
-  for (const stream of numbers(10_000)) await handled.once(message(stream, 0), () => {});
-  for (let run = 0; run <= 128; run++) await handled.once(message("gaps", 2 * run), () => {});
+  const record = (messages) => (messages.forEach((each) => handled.add(each)), handled.save(messages));
+  await record(numbers(10_000).map((stream) => message(stream, 0)));
+  await record(numbers(129).map((range) => message("gaps", 2 * range)));
   assert.equal((await store.list("")).length, 10_000);
   assert.deepEqual(["0", "1"].map((stream) => handled.has(message(stream, 0))), [false, true]);
   assert.deepEqual([0, 1, 2].map((sequence) => handled.has(message("gaps", sequence))), [false, false, true]);

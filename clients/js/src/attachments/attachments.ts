@@ -59,13 +59,17 @@ export class Attachments {
   async send(to: Iterable<string>, file: AttachmentSource, options: AttachmentOptions): Promise<Sent> {
     const { resumeKey, wake } = options;
     const terms = parseTerms({ ...options, wake: typeof wake === "function" || wake });
-    const checked = this.outbox.checkRecipients(to);
+    const listed = this.outbox.checkRecipients(to);
     const [task, done] = [this.#start(options), deferred<void>()];
     try {
-      const upload = this.#admit(checked, new Source(file, options.size, task), terms, options, task);
+      const source = new Source(file, options.size, task);
       task.endAt(terms.deadline, "timeout");
+      // The relay would keep the file for a recipient who can never release it.
+      const checked = await task.race(this.outbox.checkKeys(listed));
+      if (this.#closed) throw this.#closed;
+      const upload = this.#admit(checked, source, terms, options, task);
       // Two tabs must not write different files under the same keys.
-      if (resumeKey) await task.race(this.#lock(keyOf(resumeKey), done.promise));
+      if (resumeKey) await task.race(this.records.lock(keyOf(resumeKey), done.promise));
       return await this.#send(upload, checked, terms, options);
     } finally {
       task.end();
@@ -152,14 +156,6 @@ export class Attachments {
     task.onEnd(() => this.#tasks.delete(task));
     if (this.#closed) task.end(this.#closed);
     return task;
-  }
-
-  /** Resolves once the lock is taken, and holds it until `done`. */
-  #lock(name: string, done: Promise<void>): Promise<void> {
-    return new Promise((resolve, reject) => {
-      const hold = (): Promise<void> => (resolve(), done);
-      this.records.lock(name, hold).catch((cause: unknown) => reject(asError(cause, "store_failed")));
-    });
   }
 
   #admit(checked: Checked, source: Source, { expiresAt }: Terms, options: AttachmentOptions, task: Task): Upload {

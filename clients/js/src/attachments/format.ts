@@ -7,8 +7,8 @@
 import { xsalsa20poly1305 } from "@noble/ciphers/salsa.js";
 import { bytesToHex, concatBytes, createView, hexToBytes, randomBytes } from "@noble/ciphers/utils.js";
 import { ed25519 } from "@noble/curves/ed25519.js";
-import { sha256 } from "@noble/hashes/sha2.js";
 import { WaystationError } from "../errors.js";
+import { hash, type Sign, signer, verifier, type Verify } from "../primitives.js";
 
 export const CHUNK_BYTES = { least: 1024, usual: 262_144, most: 1_048_576 };
 export const CHUNK_OVERHEAD = 104;
@@ -38,6 +38,10 @@ export interface Keys {
   key: string;
   seed: string;
 }
+
+/** Preparing a key takes longer than using it, so that is done once for each file. */
+const signers = new WeakMap<Keys, Sign>();
+const verifiers = new WeakMap<Pointer, Verify>();
 
 export function newKeys(): Keys {
   const { secretKey, publicKey } = ed25519.keygen();
@@ -96,31 +100,27 @@ export function attachmentIdOf(pointer: Uint8Array): string {
   return bytesToHex(pointer.subarray(0, ID_BYTES));
 }
 
-export async function sealFileChunk({ key, seed }: Keys, index: number, data: Uint8Array): Promise<Uint8Array> {
+export async function sealFileChunk(keys: Keys, index: number, data: Uint8Array): Promise<Uint8Array> {
+  const sign = signers.get(keys) ?? signer(hexToBytes(keys.seed));
+  signers.set(keys, sign);
   const nonce = randomBytes(CHUNK_AT.box - CHUNK_AT.nonce);
-  const body = concatBytes(nonce, xsalsa20poly1305(hexToBytes(key), nonce).encrypt(data));
-  return concatBytes(ed25519.sign(await statement(index, body), hexToBytes(seed)), body);
+  const body = concatBytes(nonce, xsalsa20poly1305(hexToBytes(keys.key), nonce).encrypt(data));
+  return concatBytes(await sign(await statement(index, body)), body);
 }
 
 /** Rejects with `damaged` unless the owner has sealed the chunk for this place in the file. */
 export async function openFileChunk(file: Pointer, index: number, chunk: Uint8Array): Promise<Uint8Array<ArrayBuffer>> {
+  const verify = verifiers.get(file) ?? verifier(hexToBytes(file.id));
+  verifiers.set(file, verify);
   try {
     if (chunk.length !== chunkLength(file, index) + CHUNK_OVERHEAD) throw new Error("a chunk has the wrong length");
     const signed = await statement(index, chunk.subarray(CHUNK_AT.nonce));
-    if (!ed25519.verify(chunk.subarray(0, CHUNK_AT.nonce), signed, hexToBytes(file.id), { zip215: false })) {
-      throw new Error("a chunk has the wrong signature");
-    }
+    if (!(await verify(chunk.subarray(0, CHUNK_AT.nonce), signed))) throw new Error("a chunk has the wrong signature");
     const nonce = new Uint8Array(chunk.subarray(CHUNK_AT.nonce, CHUNK_AT.box));
     return new Uint8Array(xsalsa20poly1305(hexToBytes(file.key), nonce).decrypt(chunk.subarray(CHUNK_AT.box)));
   } catch (cause) {
     throw new WaystationError("damaged", undefined, cause);
   }
-}
-
-/** The platform's SHA-256 is faster, but React Native and pages without TLS lack it. */
-export async function hash(bytes: Uint8Array): Promise<Uint8Array> {
-  const { subtle } = globalThis.crypto;
-  return subtle ? new Uint8Array(await subtle.digest("SHA-256", bytes as Uint8Array<ArrayBuffer>)) : sha256(bytes);
 }
 
 async function statement(index: number, body: Uint8Array): Promise<Uint8Array> {

@@ -3,11 +3,12 @@
 import { bytesToHex, concatBytes, hexToBytes } from "@noble/ciphers/utils.js";
 import { asError, WaystationError } from "../errors.js";
 import { checkSize } from "../outbox/transfer.js";
+import { hash } from "../primitives.js";
 import type { Records } from "../stores/records.js";
 import { secondsUntil } from "../time.js";
 import type { Channel } from "./channel.js";
 import { type Checkpoint, keyOf, loadCheckpoints, newCheckpoint } from "./checkpoints.js";
-import { CHUNK_BYTES, CHUNK_OVERHEAD, hash, MAX_CHUNKS, pointerLength, sealFileChunk } from "./format.js";
+import { CHUNK_BYTES, CHUNK_OVERHEAD, MAX_CHUNKS, pointerLength, sealFileChunk } from "./format.js";
 import type { Description, Pointer } from "./format.js";
 import type { Releases } from "./releases.js";
 import type { Source } from "./source.js";

@@ -6,6 +6,7 @@
  */
 
 import { type Report, WaystationError } from "../errors.js";
+import { timeSlice } from "../slices.js";
 import { backoff, deferred, type Timer } from "../time.js";
 
 const LONGEST_BACKOFF_MS = 60_000;
@@ -38,7 +39,8 @@ export class Dispatcher {
   #count = 0;
   #isStopped = false;
 
-  constructor(private readonly stallMs: number, private readonly report: Report) {}
+  /** `onIdle` is called when a job has ended or stalled, and no other may start. */
+  constructor(private readonly stallMs: number, private readonly report: Report, private readonly onIdle: () => void) {}
 
   add(sender: string, work: Work): void {
     const lane = this.#lanes.get(sender) ?? { sender, jobs: [], failures: 0 };
@@ -112,8 +114,10 @@ export class Dispatcher {
 
   async #run(lane: Lane): Promise<void> {
     try {
-      // The job begins outside the caller's stack, as it would if it had to wait for its turn.
-      const outcome = await Promise.resolve().then(lane.jobs[0]!.work);
+      // The job also begins outside the caller's stack, as it would if it had to wait for its turn.
+      await timeSlice();
+      if (this.#isStopped) return;
+      const outcome = await lane.jobs[0]!.work();
       lane.failures = 0;
       if (outcome !== "later") lane.jobs.shift();
       if (lane.jobs.length === 0) this.#lanes.delete(lane.sender);
@@ -138,6 +142,7 @@ export class Dispatcher {
       this.#turn = undefined;
     }
     this.#next();
+    if (!this.#turn) this.onIdle();
   }
 }
 

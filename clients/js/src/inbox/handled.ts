@@ -42,32 +42,32 @@ export class Handled {
     return this.#streams.get(keyOf(message))?.at(-1)?.[1];
   }
 
-  /** Runs `handle` unless the message is handled already, here or in another tab. It gets `Message.missing`. */
-  once(message: Origin, handle: (missing: number) => Promise<void>): Promise<void> {
-    return this.records.lock(message.from, async () => {
-      await this.refresh(message);
-      if (this.has(message)) return;
-      await handle(this.#missingBefore(message));
-      const ranges = this.#merge(keyOf(message), [[message.sequence, message.sequence + 1]]);
-      const header: Header = { ranges, updatedAt: Date.now() };
-      // If the store fails, the acknowledgment is the best protection against a duplicate, so it still follows.
-      await this.records.put(keyOf(message), header).catch(this.report);
-    });
-  }
-
-  #missingBefore(message: Origin): number {
+  /** Returns `Message.missing`. */
+  missingBefore(message: Origin): number {
     const next = this.nextOf(message);
     if (next !== undefined) return Math.max(0, message.sequence - next);
     // Without a store, an earlier client may have handled the beginning of the stream.
     return this.records.isPersistent ? countEarlier(message) : 0;
   }
 
-  #merge(key: string, added: Ranges): Ranges {
+  /** The store learns of the message only through `save`. */
+  add(message: Origin): void {
+    this.#merge(keyOf(message), [[message.sequence, message.sequence + 1]]);
+  }
+
+  /** Writes the records of these messages' streams, all at once. It only reports a failure. */
+  async save(messages: Origin[]): Promise<void> {
+    await Promise.all([...new Set(messages.map(keyOf))].map((key) => {
+      const header: Header = { ranges: this.#streams.get(key) ?? [], updatedAt: Date.now() };
+      return this.records.put(key, header).catch(this.report);
+    }));
+  }
+
+  #merge(key: string, added: Ranges): void {
     let ranges = this.#streams.get(key) ?? [];
     for (const [start, end] of added) ranges = withRange(ranges, start, end).slice(-MAX_RANGES);
     const evicted = this.#streams.set(key, ranges);
     if (evicted) void this.records.delete(evicted);
-    return ranges;
   }
 }
 

@@ -2,12 +2,13 @@
 
 import type { Attachments } from "../attachments/attachments.js";
 import { ID_BYTES } from "../attachments/format.js";
-import { LaterFormat, openChunk, type ReceivedChunk } from "../blob.js";
+import { claimedSenderOf, LaterFormat, openChunk, type ReceivedChunk } from "../blob.js";
 import { asError, type Reason, type Report, WaystationError } from "../errors.js";
 import { messageId } from "../numbering.js";
 import type { RefusedSenders } from "../refused-senders.js";
 import { type Connection, NEGLIGIBLE_BYTES } from "../relay/connection.js";
 import type { Delivery, Limits } from "../relay/protocol.js";
+import { timeSlice } from "../slices.js";
 import type { Records } from "../stores/records.js";
 import { backoff, DAY_MS, type Timer } from "../time.js";
 import type { CaughtUp, Options } from "../types.js";
@@ -18,6 +19,7 @@ import { Handled } from "./handled.js";
 import { FileLeft, Handlers, type Job, NotDecrypted, UNKNOWN_SENDER } from "./handlers.js";
 import { Receipts } from "./receipts.js";
 import { ReorderBuffer } from "./reorder.js";
+import { Runs } from "./runs.js";
 import { fillsShare, Spool } from "./spool.js";
 import { Undecrypted } from "./undecrypted.js";
 import { Verdicts } from "./verdicts.js";
@@ -63,6 +65,7 @@ export class Inbox {
   readonly #handlers: Handlers;
   readonly #receipts: Receipts;
   readonly #handled: Handled;
+  readonly #runs: Runs;
   readonly #spool: Spool;
   readonly #reorder: ReorderBuffer;
   readonly #dispatcher: Dispatcher;
@@ -82,9 +85,13 @@ export class Inbox {
     private readonly report: Report,
   ) {
     this.#receipts = new Receipts(replies.sendReceipt);
-    this.#dispatcher = new Dispatcher(options.stallTimeoutMs, report);
+    this.#dispatcher = new Dispatcher(options.stallTimeoutMs, report, () => {
+      // While the backlog is arriving, the next message is about to come, and can join the run.
+      if (this.#session?.backlog) void this.#runs.end();
+    });
     this.#handlers = new Handlers(options, this.#dispatcher, records, this.#receipts, refused, attachments, report);
     this.#handled = new Handled(records, report);
+    this.#runs = new Runs(this.#handled, records, () => this.#waiting());
     this.#spool = new Spool(records, options.maxInboxBytes * SPOOL_SHARE, this.#acks);
     const relay = { isConnected: () => this.#session !== undefined, search: () => this.#search() };
     this.#reorder = new ReorderBuffer(options, this.#handled, relay);
@@ -127,13 +134,25 @@ export class Inbox {
     this.#isStopped = true;
     clearTimeout(this.#timer);
     this.#reorder.stop();
-    await Promise.all([this.#dispatcher.stop(), this.#spool.settled()]);
+    await Promise.all([this.#dispatcher.stop(), this.#spool.settled(), this.#runs.end()]);
+    await this.#runs.end();
     this.#receipts.flush();
   }
 
-  receive(delivery: Delivery): void {
-    const session = this.#session;
-    if (!session || session.missedBytes !== undefined || this.#isStopped) return;
+  /** Calls must not overlap. */
+  async receive(delivery: Delivery): Promise<void> {
+    const [session, sender] = [this.#session, claimedSenderOf(delivery.data)];
+    // If the sender is no key, the blob will turn out to be unreadable.
+    if (sender && this.#takesBlobs(session)) await this.options.identity.meet(sender).catch(() => {});
+    await timeSlice();
+    if (this.#takesBlobs(session)) this.#receive(session, delivery);
+  }
+
+  #takesBlobs(session?: Session): session is Session {
+    return session !== undefined && session === this.#session && session.missedBytes === undefined && !this.#isStopped;
+  }
+
+  #receive(session: Session, delivery: Delivery): void {
     if (!session.backlog) this.#dispatcher.extendTurn();
     if (this.#undecided.has(delivery.id)) return;
     let chunk: ReceivedChunk;
@@ -146,7 +165,7 @@ export class Inbox {
     }
     if (!session.backlog) this.#reorder.extend(chunk);
     const known = this.#assemblies.get(keyOf(chunk))?.pieces.get(delivery.id);
-    if (known?.isSpooled || this.#handled.has(chunk)) return this.#acks.send(delivery.id, chunk.data.length);
+    if (known?.isSpooled || this.#runs.hasRecorded(chunk)) return this.#acks.send(delivery.id, chunk.data.length);
     if (known || this.#undecrypted.evicted.has(keyOf(chunk))) return;
     if (this.#isTooLarge(session, chunk.total)) {
       this.#leave(chunk.from, delivery, this.#skip.bind(this, session, chunk.total));
@@ -180,7 +199,9 @@ export class Inbox {
   async #unhandled(): Promise<Reason | undefined> {
     const session = this.#session;
     await this.#reorder.drained();
-    if (!(await this.#dispatcher.drained())) return "handler_failed";
+    const hasPassed = await this.#dispatcher.drained();
+    await this.#runs.end();
+    if (!hasPassed) return "handler_failed";
     if (session?.hasSkipped || session?.missedBytes !== undefined) return "inbox_full";
     if ([...this.#assemblies.values()].some(({ status }) => status === "left")) return "handler_failed";
     const { evicted, senders } = this.#undecrypted;
@@ -210,7 +231,7 @@ export class Inbox {
       const known = this.#assemblies.get(keyOf(piece.chunk))?.pieces.get(piece.blobId);
       // The client that has spooled it may have lost its acknowledgment.
       if (!known?.isSpooled) this.#acks.send(piece.blobId, piece.chunk.data.length);
-      if (this.#handled.has(piece.chunk)) await this.#spool.delete(piece);
+      if (this.#runs.hasRecorded(piece.chunk)) await this.#spool.delete(piece);
       else if (known) known.isSpooled = true;
       else this.#add(piece);
     }
@@ -284,7 +305,7 @@ export class Inbox {
 
   async #handle(assembly: Assembly, job?: Job): Promise<void> {
     try {
-      await this.#handled.once(assembly.first, async (missing) => {
+      await this.#runs.once(assembly.first, async (missing) => {
         // The client may have been closed while another tab held the lock.
         if (this.#isStopped) throw new WaystationError("closed");
         await job?.(missing);
@@ -364,12 +385,14 @@ export class Inbox {
     return pieces;
   }
 
-  async #release(assembly: Assembly): Promise<void> {
-    for (const piece of this.#remove(assembly)) {
-      if (piece.isSpooled) await this.#spool.delete(piece);
-      else this.#acks.send(piece.blobId, piece.chunk.data.length);
-    }
-    await this.#handlers.forget(assembly);
+  /** Frees a message's room at once, and its blobs when the store has recorded all that is handled. */
+  #release(assembly: Assembly): Promise<void> | void {
+    const pieces = this.#remove(assembly);
+    return this.#runs.whenRecorded(async () => {
+      for (const { blobId, chunk, isSpooled } of pieces) if (!isSpooled) this.#acks.send(blobId, chunk.data.length);
+      for (const piece of pieces) if (piece.isSpooled) await this.#spool.delete(piece);
+      await this.#handlers.forget(assembly);
+    });
   }
 
   #receiveUnreadable(session: Session, { id, claimedSender, data }: Delivery, cause: unknown): void {
@@ -419,6 +442,7 @@ export class Inbox {
   async #sweep(session: Session): Promise<void> {
     if (session.missedBytes !== undefined) {
       await this.#dispatcher.drained();
+      await this.#runs.end();
       if (this.#isStopped) return;
       this.#evictPostponed();
       for (const message of this.#undecrypted.evict()) this.#remove(message);
@@ -464,6 +488,12 @@ export class Inbox {
       for (const message of stalled) if (!this.#isStopped) await this.#spool.save(message);
     } else if (stalled[0] && fillsShare(messages, limits)) {
       throw new WaystationError(reason, `one is from ${stalled[0].first.from}`);
+    }
+  }
+
+  *#waiting(): Iterable<ReceivedChunk> {
+    for (const { first, status } of this.#assemblies.values()) {
+      if (status === "complete" && !this.#verdicts.isPostponed(first.from)) yield first;
     }
   }
 

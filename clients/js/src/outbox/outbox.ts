@@ -1,6 +1,6 @@
 /** Admits sends, keeps them within the limit of memory, and takes up those that other clients have left. */
 
-import { invalid, parseContents, parsePositive, parseSignal } from "../arguments.js";
+import { invalid, parseContents, parsePositive, parseRecipient, parseSignal } from "../arguments.js";
 import { attachmentIdOf } from "../attachments/format.js";
 import { asError, notify, type Report, WaystationError } from "../errors.js";
 import { Numbering } from "../numbering.js";
@@ -23,9 +23,10 @@ export class Outbox {
   readonly #sends = new Map<string, Send>();
   /** Expired messages leave gaps, of which a recipient remembers only so many, so they have their own streams. */
   readonly #numberings: Record<"lasting" | "expiring" | "receipts", Numbering>;
-  /** The last preparation for each recipient. The next one waits for it, because a cipher may have state. */
-  readonly #preparing = new Map<string, Promise<void>>();
-  readonly #finishing = new Set<Promise<void>>();
+  /** The last send to each recipient that the cipher has yet to encrypt, or the store to save. */
+  readonly #encrypting = new Map<string, Promise<void>>();
+  /** The work on records for which a closing client waits. */
+  readonly #writing = new Set<Promise<void>>();
   readonly #context: SendContext;
   /** The sends that have ended while the store is being read, and that the result may still have. */
   #ended?: Set<string>;
@@ -42,12 +43,12 @@ export class Outbox {
   ) {
     const lasting = new Numbering(Boolean(options.onReceipt));
     this.#numberings = { lasting, expiring: new Numbering(), receipts: new Numbering() };
-    const finishing = (work: Promise<void>): void => {
-      this.#finishing.add(work);
-      void work.finally(() => this.#finishing.delete(work));
+    const writing = (work: Promise<void>): void => {
+      this.#writing.add(work);
+      void work.then(() => this.#writing.delete(work));
     };
-    const released = this.#released.bind(this);
-    this.#context = { scheduler, records, report, onSettled: options.onSettled, finishing, pointerFailed, released };
+    const [{ identity, onSettled }, released] = [options, this.#released.bind(this)];
+    this.#context = { identity, scheduler, records, report, onSettled, writing, pointerFailed, released };
   }
 
   get pending(): PendingSend[] {
@@ -73,14 +74,12 @@ export class Outbox {
     const saved = await load(this.records);
     this.#ended = undefined;
     const chosen = saved.filter(({ key }) => isChosen(key) && !this.#sends.has(key) && !ended.has(key));
-    const adopted = new Set(this.#isClosed ? [] : chosen.map((each) => this.#resume(each)));
-    this.scheduler.run();
-    return adopted;
+    return new Set(this.#isClosed ? [] : chosen.map((each) => this.#resume(each)));
   }
 
   send(recipient: string, contents: Contents, options: SendOptions): Promise<Sent> {
-    const to = this.options.identity.parseRecipient(recipient);
-    return this.#admit([to], parseContents(contents), parseTerms(options), options).pending[0]!.result;
+    const to = parseRecipient(recipient);
+    return this.#admit([to], parseContents(contents), parseTerms(options), options).results[0]!;
   }
 
   async sendToMany(recipients: Iterable<string>, contents: Contents, options: SendOptions): Promise<CopyOutcome[]> {
@@ -90,6 +89,16 @@ export class Outbox {
 
   checkRecipients(recipients: Iterable<string>): Checked {
     return parseList(recipients).map((recipient) => this.#checkRecipient(recipient));
+  }
+
+  /** Finds the ids that are no keys, for a caller who cannot wait until their copies fail. */
+  async checkKeys(checked: Checked): Promise<Checked> {
+    const results = [...checked];
+    for (const [index, to] of checked.entries()) {
+      if (typeof to !== "string") continue;
+      await this.options.identity.meet(to).catch((cause: unknown) => (results[index] = noCopy(to, cause)));
+    }
+    return results;
   }
 
   /** Throws at once if it queues nothing, and never rejects. */
@@ -125,7 +134,7 @@ export class Outbox {
 
   /** Resolves when all sends so far are in the store or have failed, and those that have ended are out of it. */
   async saved(): Promise<void> {
-    await Promise.all([...this.#preparing.values(), ...this.#finishing]);
+    await Promise.all(this.#writing);
   }
 
   /** Rejects all sends, and leaves them in the store for the next client. */
@@ -136,13 +145,11 @@ export class Outbox {
 
   #checkRecipient(recipient: string): string | CopyOutcome {
     try {
-      const to = this.options.identity.parseRecipient(recipient);
+      const to = parseRecipient(recipient);
       if (!this.#crowdsOut(to)) return to;
       throw new WaystationError("outbox_full", "its second half is kept for mailboxes that have room");
     } catch (cause) {
-      const [error, result] = [asError(cause, "invalid_argument"), deferred<Sent>()];
-      result.reject(error);
-      return { to: recipient, status: "failed", error, result: result.promise };
+      return noCopy(recipient, cause);
     }
   }
 
@@ -164,16 +171,18 @@ export class Outbox {
     const addresses = ids.map((to) => ({ to, position: numbering.next(to) }));
     const order = (this.#lastOrder = Math.max(this.#lastOrder + 1, Date.now() * 1000));
     const send = this.#add({ key: keyOf(addresses[0]!, terms), order, addresses, terms, data }, options);
-
-    const to = ids[0]!;
-    const prepared = Promise.resolve(this.#preparing.get(to))
-      .then(() => send.prepare(terms.isReceipt ? undefined : this.options.cipher))
-      .catch((cause: unknown) => send.fail(asError(cause, "cipher_failed")))
-      .finally(() => {
-        if (this.#preparing.get(to) === prepared) this.#preparing.delete(to);
-      });
-    this.#preparing.set(to, prepared);
+    const cipher = terms.isReceipt ? undefined : this.options.cipher;
+    this.#context.writing(cipher ? this.#inOrder(ids[0]!, () => send.prepare(cipher)) : send.prepare());
     return send;
+  }
+
+  /** A cipher may have state, which must not get ahead of the saved sends by more than one message. */
+  #inOrder(to: string, prepare: () => Promise<void>): Promise<void> {
+    const prepared = Promise.resolve(this.#encrypting.get(to)).then(prepare).then(() => {
+      if (this.#encrypting.get(to) === prepared) this.#encrypting.delete(to);
+    });
+    this.#encrypting.set(to, prepared);
+    return prepared;
   }
 
   #resume(saved: SavedSend): Send {
@@ -202,6 +211,12 @@ export class Outbox {
     this.#sends.delete(send.key);
     this.#ended?.add(send.key);
   }
+}
+
+function noCopy(to: string, cause: unknown): CopyOutcome {
+  const [error, result] = [asError(cause, "invalid_argument"), deferred<Sent>()];
+  result.reject(error);
+  return { to, status: "failed", error, result: result.promise };
 }
 
 function parseList(recipients: Iterable<string>): string[] {

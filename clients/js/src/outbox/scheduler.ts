@@ -87,8 +87,7 @@ export class Scheduler {
     // The next blob may be smaller than the refused one.
     const mayFit = transfer.isPartlySent || (obstacle?.transfer === transfer && transfer.isLarge);
     if (obstacle && mayFit) obstacle.retryAt = 0;
-    if (!this.#isRunDue) queueMicrotask(() => this.run());
-    this.#isRunDue = true;
+    this.runSoon();
   }
 
   waitingFor(to: string): Reason | undefined {
@@ -106,6 +105,12 @@ export class Scheduler {
   holdsUp(transfer: Transfer): WaystationError | undefined {
     const queue = this.#queues.get(transfer.to);
     return queue?.laneOf(transfer) === "overtaking" && !queue.obstacles.overtaking ? undefined : queue?.blockedBy;
+  }
+
+  /** Like `run`, once for all the calls of this moment. */
+  runSoon(): void {
+    if (!this.#isRunDue) queueMicrotask(() => this.run());
+    this.#isRunDue = true;
   }
 
   /** Sends all that may be sent now, and sets the timer for the rest. */

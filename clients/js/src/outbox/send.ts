@@ -4,8 +4,10 @@ import { concatBytes } from "@noble/ciphers/utils.js";
 import { parseContents } from "../arguments.js";
 import { ID_BYTES } from "../attachments/format.js";
 import { MAX_CHUNK_BYTES } from "../blob.js";
-import { notify, type Report, WaystationError } from "../errors.js";
+import { asError, notify, type Report, WaystationError } from "../errors.js";
+import type { Identity } from "../identity.js";
 import { messageId } from "../numbering.js";
+import { timeSlice } from "../slices.js";
 import type { Records } from "../stores/records.js";
 import { DAY_MS, deferred, type Deferred, type Timer } from "../time.js";
 import type { Cipher, CopyOutcome, Options, PendingSend, SendOptions, Sent } from "../types.js";
@@ -17,12 +19,13 @@ import { type Outgoing, type Terms, Transfer } from "./transfer.js";
 export const ENTRY_BYTES = 2048;
 
 export interface SendContext {
+  identity: Identity;
   scheduler: Scheduler;
   records: Records;
   report: Report;
   onSettled: Options["onSettled"];
-  /** Is given the work that follows an outcome, for which a closing client waits. */
-  finishing(work: Promise<void>): void;
+  /** Is given the work on the record, for which a closing client waits. It must not reject. */
+  writing(work: Promise<void>): void;
   /** Is called for each copy that leaves the outbox. */
   released(send: Send, bytes: number): void;
   /** Is called for each copy of a pointer that no client will send any more. */
@@ -52,6 +55,7 @@ export class Send implements Outgoing {
   #timer?: Timer;
   #progress = -1;
   #savedCopies: number;
+  #isSaved = false;
   #hasFailed = false;
 
   constructor(saved: SavedSend, private readonly options: SendOptions, private readonly context: SendContext) {
@@ -73,31 +77,35 @@ export class Send implements Outgoing {
     });
   }
 
+  get results(): Promise<Sent>[] {
+    return [...this.#copies].map(({ result }) => result.promise);
+  }
+
   get outcomes(): Promise<CopyOutcome>[] {
     return [...this.#copies].map(({ outcome }) => outcome.promise);
   }
 
-  /** A send with a cipher has a single recipient. */
+  /** Resolves when the send is saved or has failed. A send with a cipher has a single recipient. */
   async prepare(cipher?: Cipher): Promise<void> {
-    const [first] = this.transfers;
-    if (cipher && first) {
-      const clear = this.data.slice(0, this.terms.isPointer ? ID_BYTES : 0);
-      const encrypted = parseContents(await cipher.encrypt(first.to, this.data.subarray(clear.length)));
-      this.data = clear.length > 0 ? concatBytes(clear, encrypted) : encrypted;
+    try {
+      await timeSlice();
+      if (cipher) await this.#encrypt(cipher);
+      // The send may be aborted during each wait.
+      if (this.#copies.size > 0) await this.#save();
+    } catch (cause) {
+      return this.fail(asError(cause, "cipher_failed"));
     }
-    // The send may be aborted during each wait.
-    if (this.#copies.size > 0) await this.#save();
     if (this.#copies.size === 0) return;
-    this.isReady = true;
+    this.#isSaved = true;
     this.#progressed(0);
-    for (const copy of this.#copies) this.#blocked(copy, this.context.scheduler.holdsUp(copy.transfer));
-    this.context.scheduler.run();
+    void this.#start();
   }
 
   /** Takes the place of `prepare` for a send from the store. */
   resume(): void {
-    this.isReady = true;
+    this.#isSaved = true;
     for (const transfer of this.transfers) transfer.isPartlySent = transfer.total > MAX_CHUNK_BYTES;
+    void this.#start();
   }
 
   fail(error: WaystationError): void {
@@ -106,9 +114,38 @@ export class Send implements Outgoing {
 
   /** Rejects all copies, and leaves them in the store for the next client. */
   close(error: WaystationError): void {
-    const isUnsaved = this.context.records.isPersistent && !this.isReady;
+    const isUnsaved = this.context.records.isPersistent && !this.#isSaved;
     if (isUnsaved) this.fail(new WaystationError("store_failed", "the client closed before it had saved"));
     for (const copy of this.#copies) if (this.#remove(copy)) reject(copy, error);
+  }
+
+  async #encrypt(cipher: Cipher): Promise<void> {
+    // The cipher is not asked about an id that is no key.
+    await this.#meetRecipients();
+    const [first] = this.transfers;
+    if (!first) return;
+    const clear = this.data.slice(0, this.terms.isPointer ? ID_BYTES : 0);
+    const encrypted = parseContents(await cipher.encrypt(first.to, this.data.subarray(clear.length)));
+    this.data = clear.length > 0 ? concatBytes(clear, encrypted) : encrypted;
+  }
+
+  /** The keys of a large group take a while, so they come after the record, and a client may close meanwhile. */
+  async #start(): Promise<void> {
+    await this.#meetRecipients();
+    this.isReady = true;
+    for (const copy of this.#copies) this.#blocked(copy, this.context.scheduler.holdsUp(copy.transfer));
+    this.context.scheduler.runSoon();
+  }
+
+  async #meetRecipients(): Promise<void> {
+    for (const copy of this.#copies) {
+      try {
+        await this.context.identity.meet(copy.transfer.to);
+      } catch (cause) {
+        copy.transfer.isPartlySent = false;
+        this.#fail(copy, asError(cause, "platform"));
+      }
+    }
   }
 
   #add({ to, position }: Address): void {
@@ -144,7 +181,7 @@ export class Send implements Outgoing {
   async #stored(copy: Copy, url: string): Promise<void> {
     if (!this.#remove(copy)) return;
     const finished = this.#finish(copy);
-    this.context.finishing(finished);
+    this.context.writing(finished);
     // A script may exit once it has the result, and must not send again. But `onSettled` may be waiting for the result.
     if (!this.context.onSettled) await finished;
     copy.result.resolve({ id: copy.id, url });
@@ -157,14 +194,14 @@ export class Send implements Outgoing {
     if (this.terms.isPointer) this.context.pointerFailed(this.data, copy.transfer.to);
     this.#hasFailed = true;
     reject(copy, error);
-    this.context.finishing(this.#finish(copy, error));
+    this.context.writing(this.#finish(copy, error));
   }
 
   /** If the program ends before the application has the outcome, the next client sends the copy again to learn it. */
   async #finish({ id, transfer }: Copy, error?: WaystationError): Promise<void> {
     const { onSettled, report } = this.context;
     if (onSettled && !this.terms.isReceipt) {
-      if (this.isReady && error?.reason !== "aborted") this.#unreported.add(transfer);
+      if (this.#isSaved && error?.reason !== "aborted") this.#unreported.add(transfer);
       else await this.#updateRecord();
       try {
         // The handler must not run inside the scheduler, which it may call.

@@ -28,7 +28,7 @@ export interface Outgoing {
   /** The transfers that are still pending. */
   readonly transfers: Set<Transfer>;
   data: Uint8Array;
-  /** Whether it is encrypted and saved. */
+  /** Whether it is encrypted and saved, and the keys for its recipients are known. */
   isReady: boolean;
 }
 

@@ -4,6 +4,7 @@ import { redact } from "../admission/jwt.js";
 import { relayError, WaystationError } from "../errors.js";
 import { deferred, type Deferred, type Timer } from "../time.js";
 import type { CaughtUp } from "../types.js";
+import { Intake } from "./intake.js";
 import type { Parts } from "./parts.js";
 import { encodeRequest, parseIncoming } from "./protocol.js";
 import type { Answer, Delivery, Incoming, Limits, Offer } from "./protocol.js";
@@ -20,7 +21,8 @@ export const NEGLIGIBLE_BYTES = 16 * 1024;
 
 export interface ConnectionEvents {
   connected(connection: Connection, limits: Limits): void;
-  delivered(delivery: Delivery): void;
+  /** The later events wait for the promise. */
+  delivered(delivery: Delivery): Promise<void> | void;
   caughtUp(result: CaughtUp): void;
   /** Is called once. */
   ended(error: WaystationError): void;
@@ -64,16 +66,17 @@ export class Connection {
     private readonly parts: Parts,
     private readonly events: ConnectionEvents,
   ) {
+    const intake = new Intake(socket);
     this.#socket = socket;
     this.#socket.binaryType = "arraybuffer";
     this.#socket.onopen = () => this.#greet();
-    this.#socket.onmessage = ({ data }) => this.#receive(data);
+    this.#socket.onmessage = ({ data }) => intake.add(() => this.#receive(data));
     this.#socket.onerror = (event) => {
       // Browsers keep the cause from the page.
       const cause = redact(event.message) || "the connection failed";
-      this.end(new WaystationError("disconnected", `${url}: ${cause}`));
+      intake.add(() => this.end(new WaystationError("disconnected", `${url}: ${cause}`)));
     };
-    this.#socket.onclose = ({ code, reason }) => this.#closed(code, reason);
+    this.#socket.onclose = ({ code, reason }) => intake.add(() => this.#closed(code, reason));
     this.#timer = setTimeout(() => this.end(new WaystationError("unresponsive", url)), watchdog.baseMs);
   }
 
@@ -168,7 +171,7 @@ export class Connection {
     return new Promise((resolve) => this.#requests.push({ id, bytes, followsLarger, expected, answers: [], resolve }));
   }
 
-  #receive(data: unknown): void {
+  #receive(data: unknown): Promise<void> | void {
     if (this.#phase === "ended") return;
     let frame: Incoming;
     try {
@@ -187,7 +190,7 @@ export class Connection {
     } else if (this.#phase === "handshake") {
       this.#finishHandshake(frame);
     } else if (frame.type === "delivery") {
-      this.events.delivered(frame);
+      return this.events.delivered(frame);
     } else if (frame.type === "success" || frame.type === "refusal") {
       this.#answer(frame);
     } else if (frame.type === "caughtUp") {

@@ -17,6 +17,10 @@ export interface Socket {
   close(code: number): void;
   /** Counts the bytes of unfinished messages too. Only `ws` can tell. */
   countBytesRead?(): number;
+  /** Only `ws` can leave messages in the network for a while. */
+  readonly isPaused?: boolean;
+  pause?(): void;
+  resume?(): void;
   /** A transport chooses its next connection by the reason, which `ws` ignores. */
   terminate?(reason: Reason): void;
 }

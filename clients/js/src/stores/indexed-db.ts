@@ -1,6 +1,13 @@
 import type { Store } from "../types.js";
+import { Batches } from "./batches.js";
 
 const TABLE = "records";
+
+interface Operation {
+  mode: IDBTransactionMode;
+  /** Makes the requests, and returns them. */
+  work: (table: IDBObjectStore) => unknown;
+}
 
 /** Returns a store in the IndexedDB database `name`. Tabs, workers and identities may share it. */
 export function indexedDbStore(name = "waystation"): Store {
@@ -23,17 +30,26 @@ export function indexedDbStore(name = "waystation"): Store {
     });
   }
 
-  async function transact<T>(mode: IDBTransactionMode, work: (table: IDBObjectStore) => T): Promise<T> {
+  /** Resolves with each operation's requests, which have their results by then. */
+  async function transactAll(operations: Operation[]): Promise<unknown[]> {
     opening ??= open().catch((error: unknown) => {
       opening = undefined;
       throw error;
     });
+    const mode = operations.every((each) => each.mode === "readonly") ? "readonly" : "readwrite";
     const transaction = (await opening).transaction(TABLE, mode, { durability: "strict" });
-    const requests = work(transaction.objectStore(TABLE));
+    const table = transaction.objectStore(TABLE);
+    const requests = operations.map(({ work }) => work(table));
     return new Promise((resolve, reject) => {
       transaction.oncomplete = () => resolve(requests);
       transaction.onabort = () => reject(transaction.error ?? new Error("IndexedDB has aborted a transaction"));
     });
+  }
+
+  const batches = new Batches(transactAll);
+
+  function transact<T>(mode: IDBTransactionMode, work: (table: IDBObjectStore) => T): Promise<T> {
+    return batches.add({ mode, work }) as Promise<T>;
   }
 
   return {

@@ -1,6 +1,7 @@
 import { asError, type Report, WaystationError } from "../errors.js";
 import { decodeFrame, encodeFrame } from "../frame.js";
 import type { Identity } from "../identity.js";
+import { timeSlice } from "../slices.js";
 import { within } from "../time.js";
 import type { Store } from "../types.js";
 
@@ -43,17 +44,19 @@ export class Records {
   /** Like `list`, for a caller that must not take a failure for "none". Rejects with `store_failed`. */
   async read<Header>(prefix: string): Promise<Saved<Header>[]> {
     const entries = await this.#use((store) => store.list(this.#prefix + prefix));
-    return (entries ?? []).flatMap(([fullKey, value]) => {
+    const saved: Saved<Header>[] = [];
+    for (const [fullKey, value] of entries ?? []) {
+      await timeSlice();
       const key = fullKey.slice(this.#prefix.length);
       try {
         const { header, data } = decodeFrame(this.identity.unbox(this.identity.id, value));
-        return [{ key, header: header as Header, data }];
+        saved.push({ key, header: header as Header, data });
       } catch (cause) {
         this.report(new WaystationError("store_failed", `the record ${key} is damaged, and is dropped`, cause));
         void this.delete(key);
-        return [];
       }
-    });
+    }
+    return saved;
   }
 
   /** Like `list`, without reading the records if the store allows that. */
@@ -74,8 +77,13 @@ export class Records {
     await this.#use((store) => store.delete(this.#prefix + key)).catch(this.report);
   }
 
-  lock(name: string, task: () => Promise<void>): Promise<void> {
-    return this.store?.lock ? this.store.lock(this.#prefix + name, task) : task();
+  /** Resolves once the lock is taken, and holds it until `done`. Rejects with `store_failed`. */
+  lock(name: string, done: Promise<void>): Promise<void> {
+    return new Promise((resolve, reject) => {
+      if (!this.store?.lock) return resolve();
+      const hold = (): Promise<void> => (resolve(), done);
+      this.store.lock(this.#prefix + name, hold).catch((cause: unknown) => reject(asError(cause, "store_failed")));
+    });
   }
 
   async #use<T>(operation: (store: Store) => Promise<T>): Promise<T | undefined> {
