@@ -2,13 +2,15 @@
 //! others wait for memory, and it lets a handler see whether its client has hung up.
 //!
 //! A client that closes only its sending side still reads the response, and the server cannot tell it from a client
-//! that is gone. A hang-up therefore cancels no request. Instead, a handler that waits for long checks [`Hangup`] to
+//! that is gone. A hang-up therefore cancels no request. Instead, a handler that waits for long watches [`Hangup`] to
 //! decide whether it should answer at once.
 
+use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -59,11 +61,23 @@ impl HttpSocket {
 }
 
 impl Hangup {
-    /// Whether the client has closed its sending side, or the whole connection.
-    pub(super) fn has_happened(&self) -> bool {
-        let Some(socket) = self.0.upgrade() else { return true };
-        let ready = tcp_of(&socket.lock()).ready(Interest::READABLE).now_or_never();
-        ready.is_some_and(|ready| ready.ok().is_none_or(|ready| ready.is_read_closed()))
+    /// Returns once the client has closed its sending side, or the whole connection. Each poll of it looks anew.
+    pub(super) async fn happened(&self) {
+        let mut retries = tokio::time::interval(Duration::from_secs(1));
+        poll_fn(|context| {
+            let Some(socket) = self.0.upgrade() else { return Poll::Ready(()) };
+            let socket = socket.lock();
+            let tcp = tcp_of(&socket);
+            let has_unread = matches!(ready!(tcp.poll_peek(context, &mut ReadBuf::new(&mut [0]))), Ok(1..));
+            let ready = tcp.ready(Interest::READABLE).now_or_never();
+            if !has_unread || ready.is_some_and(|ready| ready.ok().is_none_or(|ready| ready.is_read_closed())) {
+                return Poll::Ready(());
+            }
+            // Bytes that nobody reads yet keep the socket readable, so no event would tell of a later hang-up.
+            while retries.poll_tick(context).is_ready() {}
+            Poll::Pending
+        })
+        .await;
     }
 }
 

@@ -133,6 +133,16 @@ impl ServiceContext {
         self.draining_for().is_some() && (self.releases_vaults.load(Ordering::Relaxed) || self.has_serving_node())
     }
 
+    /// Returns once this node [evicts vaults](Self::evicts_vaults).
+    pub async fn until_evicting(&self) {
+        /// How often a node that drains looks whether another one can take its vaults.
+        const INTERVAL: Duration = Duration::from_millis(50);
+        while !self.evicts_vaults() {
+            self.alarm.rest(Duration::MAX).until.cancelled().await;
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+
     /// Whether another node is in service, and can register vaults.
     pub fn has_serving_node(&self) -> bool {
         self.cluster.nodes().others().any(|member| !member.info.declines_ownership())

@@ -17,6 +17,7 @@ use waystation_wire::dcp::frame;
 use waystation_wire::dcp::registration::{ProofRequired, Verified, verify_proof};
 
 use super::pairing::{Pairing, PairingResponse};
+use super::polling::Fetched;
 use super::record::{NewRequest, PollToken, Submitter};
 use super::refusal::{Refusal, whole_seconds};
 use super::service::{Parts, VaultService};
@@ -149,9 +150,9 @@ impl VaultService {
         }
     }
 
-    /// `POST /relay/poll`: a vault fetches its requests. The poll stops waiting when its client `has_hung_up`, because
+    /// `POST /relay/poll`: a vault fetches its requests. The poll stops waiting when its client `has_left`, because
     /// a request that it fetched then might reach nobody.
-    pub async fn post_poll(&self, body: &[u8], has_hung_up: impl Fn() -> bool) -> HttpResponse {
+    pub async fn post_poll(&self, body: &[u8], has_left: impl Future<Output = ()>) -> HttpResponse {
         let Some(fields) = Fields::parse(body) else { return ProofError::Invalid.into() };
         let wait = fields.number("timeout_ms").unwrap_or(30_000.0);
         // Empty after polls that brought nothing: then the vault has seen no request yet.
@@ -165,19 +166,24 @@ impl VaultService {
         if wait <= 0.0 {
             return ok(poll.no_requests());
         }
-        let deadline = tokio::time::Instant::now() + Duration::from_millis(wait as u64).min(MAX_LONG_POLL);
+        let deadline = tokio::time::sleep(Duration::from_millis(wait as u64).min(MAX_LONG_POLL));
+        let is_evicted = self.parts.context.until_evicting();
+        tokio::pin!(has_left, deadline, is_evicted);
         loop {
-            if let Some(requests) = polling.fetch(&poll).await {
-                return ok(requests);
-            }
-            if tokio::time::Instant::now() >= deadline || self.evicts_vaults() {
-                return ok(poll.no_requests());
-            }
-            tokio::time::sleep_until(deadline.min(tokio::time::Instant::now() + poll.interval())).await;
-            if has_hung_up() {
-                return ok(poll.no_requests());
+            // Only the waiting is cut short. A fetch that was would lose its requests.
+            let seen = match polling.fetch(&poll).await {
+                Fetched::Response(requests) => return ok(requests),
+                Fetched::Nothing { changes } => changes,
+            };
+            tokio::select! {
+                biased;
+                () = &mut has_left => break,
+                () = &mut is_evicted => break,
+                () = &mut deadline => break,
+                () = polling.changed(&poll, seen) => {}
             }
         }
+        ok(poll.no_requests())
     }
 
     /// `POST /relay/respond`: a vault answers.
@@ -407,7 +413,7 @@ mod tests {
         let of_relay = json!({"error": {"code": "RELAY_UNAUTHORIZED", "message": message}});
         let of_phones = json!({ "error": message });
         for (response, expected) in [
-            (service.post_poll(body.as_bytes(), || false).await, &of_relay),
+            (service.post_poll(body.as_bytes(), std::future::pending()).await, &of_relay),
             (service.post_respond(&body).await, &of_relay),
             (service.post_online("vault_demo01", body.as_bytes()).await, &of_phones),
             (service.post_push_token(body.as_bytes()).await.unwrap_err(), &of_phones),

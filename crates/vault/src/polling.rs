@@ -1,6 +1,9 @@
 //! Vaults that poll over HTTP. One node has the polling session of a vault, and its requests wait there. A load
 //! balancer may send each poll to another node, which then fetches from that one. If the session moved instead, all
 //! unanswered requests would come again, or fail.
+//!
+//! A poll that finds nothing waits for the session's count of changes to move, and then fetches again. Waiting and
+//! fetching are separate steps so that no request is taken for a client that has left meanwhile.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,9 +27,11 @@ use super::vaults::Vaults;
 /// Most requests that one response to a poll has.
 const MAX_REQUESTS: usize = 100;
 
-/// How often a poll looks for requests at this node, and at another one.
-const INTERVAL: Duration = Duration::from_millis(50);
-const REMOTE_INTERVAL: Duration = Duration::from_millis(250);
+/// How long another node's poll waits here before it has to ask again, in case the reply is lost.
+const MAX_WAIT: Duration = Duration::from_secs(30);
+
+/// How often a poll looks for requests at a node that offers no waiting.
+const INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long other nodes may take to say which of them has the polling session, and that one to reply. This is longer
 /// than a dead node is in the view, because requests come again if the session moves.
@@ -58,15 +63,31 @@ pub struct Poll {
     number: u64,
 }
 
-impl Poll {
-    /// The pause between two calls of [`Polling::fetch`].
-    pub fn interval(&self) -> Duration {
-        if self.node.is_some() { REMOTE_INTERVAL } else { INTERVAL }
-    }
+/// What a poll has found.
+pub enum Fetched {
+    /// The body of its response.
+    Response(String),
+    /// No request, as of this count for [`Polling::changed`].
+    Nothing { changes: u64 },
+}
 
+impl Poll {
     /// The body of the response if no request has come.
     pub fn no_requests(&self) -> String {
         response(&[], self.last_seen.as_deref())
+    }
+
+    /// The frame that fetches for this poll, which has that `number` at the node with the session.
+    fn fetch(&self, number: u64) -> FetchRequests {
+        // An id that is too long stands for no request, like an empty one.
+        let last_seen = self.last_seen.as_deref().map(|id| if id.len() > MAX_ID_BYTES { "" } else { id });
+        FetchRequests {
+            vault_id: self.vault.to_string(),
+            poll: number,
+            last_seen: last_seen.map(str::to_owned),
+            deduplicates: self.deduplicates,
+            await_change_of: 0,
+        }
     }
 }
 
@@ -92,7 +113,7 @@ impl Polling {
         }
         let node = self.polling_node(&poll.vault).await;
         if let Some(node) = &node
-            && let Some(fetched) = self.fetch_from(node, &poll, 0).await
+            && let Some(fetched) = self.ask(node, poll.fetch(0), TIMEOUT).await
         {
             (poll.node, poll.number) = (Some(node.clone()), fetched.poll);
             return poll;
@@ -103,24 +124,53 @@ impl Polling {
         poll
     }
 
-    /// The body of the response to a poll, once it has one. If the session has been ended, that is at once: only the
-    /// vault's next poll can open another one, because its proof is checked anew.
-    pub async fn fetch(&self, poll: &Poll) -> Option<String> {
+    /// Looks for requests. If the session has been ended, the poll has a response at once: only the vault's next poll
+    /// can open another session, because its proof is checked anew.
+    pub async fn fetch(&self, poll: &Poll) -> Fetched {
         let last_seen = poll.last_seen.as_deref();
         if let Some(node) = &poll.node {
-            return match self.fetch_from(node, poll, poll.number).await {
-                Some(fetched) => Some(fetched.response).filter(|response| !response.is_empty()),
-                None => Some(poll.no_requests()),
+            return match self.ask(node, poll.fetch(poll.number), TIMEOUT).await {
+                Some(fetched) if fetched.response.is_empty() => Fetched::Nothing { changes: fetched.changes },
+                Some(fetched) => Fetched::Response(fetched.response),
+                None => Fetched::Response(poll.no_requests()),
             };
         }
-        let fetched = self.fetch_here(&poll.vault, poll.number, last_seen, poll.deduplicates);
-        let is_open =
-            self.vaults.with_known(poll.vault.as_str(), |state, _| state.sessions().any(|s| s.outbox.is_none()));
-        (!fetched.is_empty() || is_open != Some(true)).then(|| response(&fetched, last_seen))
+        match self.fetch_here(&poll.vault, poll.number, last_seen, poll.deduplicates) {
+            (fetched, Some(changes)) if fetched.is_empty() => Fetched::Nothing { changes },
+            (fetched, _) => Fetched::Response(response(&fetched, last_seen)),
+        }
+    }
+
+    /// Returns when a poll that has `seen` this count of changes should look again.
+    pub async fn changed(&self, poll: &Poll, seen: u64) {
+        match &poll.node {
+            None => changed_here(&self.vaults, poll.vault.as_str(), seen).await,
+            Some(_) if seen == 0 => tokio::time::sleep(INTERVAL).await,
+            Some(node) => {
+                // If this fails, the next fetch finds out why.
+                let wait = FetchRequests { await_change_of: seen, ..poll.fetch(poll.number) };
+                self.ask(node, wait, MAX_WAIT + TIMEOUT).await;
+            }
+        }
     }
 
     /// Another node serves a poll of a vault whose polling session should be here.
-    pub fn handle_fetch(&self, fetch: &FetchRequests) -> reply::Body {
+    pub fn handle_frame(&self, from: &NodeRun, ask: u64, fetch: FetchRequests) {
+        if fetch.await_change_of == 0 {
+            return self.vaults.context.cluster.links.reply(from, ask, self.handle_fetch(&fetch));
+        }
+        let (vaults, from) = (self.vaults.clone(), from.clone());
+        self.vaults.context.spawn(async move {
+            tokio::select! {
+                () = changed_here(&vaults, &fetch.vault_id, fetch.await_change_of) => {}
+                () = vaults.context.until_evicting() => {}
+                () = tokio::time::sleep(MAX_WAIT) => {}
+            }
+            vaults.context.cluster.links.reply(&from, ask, reply::Body::FetchedRequests(FetchedRequests::default()));
+        });
+    }
+
+    fn handle_fetch(&self, fetch: &FetchRequests) -> reply::Body {
         let vault = VaultId::from(fetch.vault_id.as_str());
         // A session from which nothing was fetched may move to the other node: no request comes again then.
         let is_used = self.pollers.lock().get(&vault).is_some_and(|poller| poller.newest > 0);
@@ -130,11 +180,11 @@ impl Polling {
         }
         if fetch.poll == 0 {
             let poll = self.vaults.context.next_number();
-            return reply::Body::FetchedRequests(FetchedRequests { poll, response: String::new() });
+            return reply::Body::FetchedRequests(FetchedRequests { poll, ..FetchedRequests::default() });
         }
-        let fetched = self.fetch_here(&vault, fetch.poll, fetch.last_seen.as_deref(), fetch.deduplicates);
+        let (fetched, changes) = self.fetch_here(&vault, fetch.poll, fetch.last_seen.as_deref(), fetch.deduplicates);
         let response = if fetched.is_empty() { String::new() } else { response(&fetched, None) };
-        reply::Body::FetchedRequests(FetchedRequests { poll: fetch.poll, response })
+        reply::Body::FetchedRequests(FetchedRequests { poll: fetch.poll, response, changes: changes.unwrap_or(0) })
     }
 
     /// Returns whether the vault's requests wait for its polling session here, or `None` if there is no such session. A
@@ -193,47 +243,53 @@ impl Polling {
         }
     }
 
-    /// Fetches requests from the node with the polling session. `None` if the session is not there, or the node does
-    /// not reply.
-    async fn fetch_from(&self, node: &NodeRun, poll: &Poll, number: u64) -> Option<FetchedRequests> {
-        // An id that is too long stands for no request, like an empty one.
-        let last_seen = poll.last_seen.as_deref().map(|id| if id.len() > MAX_ID_BYTES { "" } else { id });
-        let fetch = FetchRequests {
-            vault_id: poll.vault.to_string(),
-            poll: number,
-            last_seen: last_seen.map(str::to_owned),
-            deduplicates: poll.deduplicates,
-        };
-        match self.vaults.context.cluster.links.ask(node, Body::FetchRequests(fetch), TIMEOUT).await {
+    /// Asks the node with the polling session. `None` if the session is not there, or the node does not reply.
+    async fn ask(&self, node: &NodeRun, fetch: FetchRequests, timeout: Duration) -> Option<FetchedRequests> {
+        match self.vaults.context.cluster.links.ask(node, Body::FetchRequests(fetch), timeout).await {
             Ok(reply::Body::FetchedRequests(fetched)) => Some(fetched),
             _ => None,
         }
     }
 
-    /// Fetches requests from the polling session here, unless a newer poll does.
+    /// Fetches requests from the polling session here, unless a newer poll does. Also returns the count of changes at
+    /// that moment, if the session is still open.
     fn fetch_here(
         &self,
         vault: &VaultId,
         poll: u64,
         last_seen: Option<&str>,
         deduplicates: bool,
-    ) -> Vec<(RequestId, Utf8Bytes)> {
-        let is_lost = {
+    ) -> (Vec<(RequestId, Utf8Bytes)>, Option<u64>) {
+        let (order, is_lost) = {
             let mut pollers = self.pollers.lock();
-            let Some(poller) = pollers.get_mut(vault).filter(|poller| poller.newest <= poll) else { return Vec::new() };
-            poller.newest = poll;
+            let Some(poller) = pollers.get_mut(vault) else { return (Vec::new(), None) };
+            let order = poll.cmp(&poller.newest);
+            poller.newest = poller.newest.max(poll);
             // The vault has not seen the last response, which was lost on its way.
             let sent = poller.last_sent.as_ref();
-            sent.is_some_and(|sent| last_seen.is_some_and(|seen| seen != sent.as_str()))
+            (order, sent.is_some_and(|sent| last_seen.is_some_and(|seen| seen != sent.as_str())))
         };
-        let fetched = self.vaults.with_known(vault.as_str(), |state, context| {
-            state.handle_fetch(is_lost, deduplicates, MAX_REQUESTS, context)
+        let found = self.vaults.with_known(vault.as_str(), |state, context| {
+            if order.is_gt() {
+                // This ends the waits that other nodes have begun for clients that are gone, so they cannot pile up.
+                state.wake_polls();
+            }
+            let fetched = order.is_ge().then(|| state.handle_fetch(is_lost, deduplicates, MAX_REQUESTS, context));
+            let is_open = state.sessions().any(|session| session.outbox.is_none());
+            (fetched.unwrap_or_default(), is_open.then(|| *state.changes().borrow()))
         });
-        let fetched = fetched.unwrap_or_default();
+        let (fetched, changes) = found.unwrap_or_default();
         if let (Some((last, _)), Some(poller)) = (fetched.last(), self.pollers.lock().get_mut(vault)) {
             poller.last_sent = Some(last.clone());
         }
-        fetched
+        (fetched, changes)
+    }
+}
+
+/// Returns once the vault's count of changes at this node is no longer `seen`, or its state is gone.
+async fn changed_here(vaults: &Arc<Vaults>, vault: &str, seen: u64) {
+    if let Some(mut changes) = vaults.with_known(vault, |state, _| state.changes()) {
+        let _ = changes.wait_for(|count| *count != seen).await;
     }
 }
 

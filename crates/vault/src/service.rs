@@ -209,7 +209,7 @@ impl FrameHandler for Parts {
             Body::Find(find) => reply(reply::Body::Done(vaults.handle_find(from, &find))),
             Body::Poll(poll) => reply(reply::Body::Poll(self.answers.handle_poll(&poll))),
             Body::ForwardAnswer(answer) => reply(reply::Body::Done(self.answers.handle_forwarded(answer))),
-            Body::FetchRequests(fetch) => reply(self.polling.handle_fetch(&fetch)),
+            Body::FetchRequests(fetch) => self.polling.handle_frame(from, ask, fetch),
             Body::Notify(notify) => {
                 if let Some(frame) = frames::text(notify.frame) {
                     vaults.notify_here(&notify.vault_id, &frame);

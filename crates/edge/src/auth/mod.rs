@@ -141,6 +141,12 @@ impl Auth {
         self.signers.is_withdrawn(signer, Millis(0))
     }
 
+    /// Returns once that is so.
+    pub(crate) async fn withdrawn(&self, signer: Signer) {
+        let mut changes = self.key_changes();
+        while !self.has_withdrawn(signer) && changes.changed().await.is_ok() {}
+    }
+
     /// Returns a receiver that is notified when a key may have been withdrawn.
     #[must_use]
     pub fn key_changes(&self) -> watch::Receiver<Vec<Signer>> {

@@ -8,6 +8,7 @@ use axum::extract::{FromRequest, FromRequestParts, Path, Request, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Router};
+use futures::future::OptionFuture;
 use http::header::{HeaderName, HeaderValue};
 use http::request::Parts;
 use http::{HeaderMap, StatusCode};
@@ -119,9 +120,14 @@ async fn poll(State(services): State<Services>, request: Request) -> Result<Resp
     let hangup = request.extensions().get::<Hangup>().cloned();
     let key = services.auth.as_ref().zip(request.extensions().get::<Admitted>().map(|admitted| admitted.signer));
     let JsonBody(body) = JsonBody::from_request(request, &services).await?;
-    let must_end =
-        || hangup.as_ref().is_some_and(Hangup::has_happened) || key.is_some_and(|(auth, key)| auth.has_withdrawn(key));
-    Ok(vault_response(services.vault.post_poll(body.as_bytes(), must_end).await))
+    let has_left = async {
+        tokio::select! {
+            Some(()) = OptionFuture::from(hangup.as_ref().map(Hangup::happened)) => {}
+            Some(()) = OptionFuture::from(key.map(|(auth, key)| auth.withdrawn(key))) => {}
+            else => std::future::pending().await,
+        }
+    };
+    Ok(vault_response(services.vault.post_poll(body.as_bytes(), has_left).await))
 }
 
 async fn respond(State(services): State<Services>, JsonBody(body): JsonBody) -> Response {

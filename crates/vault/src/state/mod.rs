@@ -46,6 +46,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
+use tokio::sync::watch;
 
 use waystation_cluster::federation_api::ClusterName;
 use waystation_cluster::proto::frame::Body;
@@ -195,6 +196,8 @@ pub struct VaultState {
     sessions: Vec<Session>,
     /// Sessions that get no more requests, because their node drains.
     draining_sessions: SmallVec<[u64; 1]>,
+    /// Counts the events after which a waiting poll should look again. Only a vault that has polled has it.
+    changes: Option<watch::Sender<u64>>,
     /// The epoch that the presence owners have been told.
     epoch: Epoch,
     /// When the last session here was opened.
@@ -244,6 +247,7 @@ impl VaultState {
             limit,
             sessions: Vec::new(),
             draining_sessions: SmallVec::new(),
+            changes: None,
             epoch: Epoch::default(),
             opened_at: Millis::default(),
             last_activity: Millis::default(),

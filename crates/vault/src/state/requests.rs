@@ -215,14 +215,15 @@ impl VaultState {
     }
 
     /// Delivers a request to the newest socket. If the socket's outbox has no room, the request and all later ones wait
-    /// until it has, so that a vault on a slow line is not cut off as a slow reader.
+    /// until it has, so that a vault on a slow line is not cut off as a slow reader. Without a socket, it is
+    /// left for a poll to fetch.
     pub(super) fn deliver_one(&mut self, request: &RequestId, id: RecordId, context: &mut Context<'_>) {
         if self.pending_handovers > 0 || self.backlog {
             return;
         }
         let is_active =
             |session: &Session| session.outbox.is_some() && !self.draining_sessions.contains(&session.number);
-        let Some(newest) = self.sessions.iter().rposition(is_active) else { return };
+        let Some(newest) = self.sessions.iter().rposition(is_active) else { return self.wake_polls() };
         let Session { number, deduplicates, .. } = self.sessions[newest];
         if self.withhold(request, id, deduplicates, context) {
             return;

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use smallvec::SmallVec;
+use tokio::sync::watch;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
 use crate::record::{Location, Origin, Record};
@@ -68,6 +69,7 @@ impl VaultState {
 
     /// Ends several sessions at once, so that none of them is sent the unanswered requests of another.
     fn end_sessions(&mut self, numbers: &[u64], permanent: bool, context: &mut Context<'_>) {
+        self.wake_polls();
         self.moves.suspended.retain(|session| !numbers.contains(&session.number));
         let before = self.sessions.len();
         let rank = self.rank();
@@ -169,6 +171,18 @@ impl VaultState {
             }
         }
         fetched
+    }
+
+    /// Returns the count, from one, of the events after which a poll that has found nothing should look again.
+    pub fn changes(&mut self) -> watch::Receiver<u64> {
+        self.changes.get_or_insert_with(|| watch::Sender::new(1)).subscribe()
+    }
+
+    /// Counts such an event.
+    pub fn wake_polls(&self) {
+        if let Some(changes) = &self.changes {
+            changes.send_modify(|count| *count += 1);
+        }
     }
 
     /// Tells the presence owners the highest rank here.
