@@ -41,6 +41,8 @@ fn scan_page(
     let upper_bound = prefix_end(&mailbox.0);
     let from = match after {
         Some(after) => key_after(&blob_key(mailbox, after)),
+        // A scan of an empty mailbox would step over every blob that it has held lately.
+        None if mailbox_usage(database, mailbox)?.blobs == 0 => return Ok(Page::default()),
         None => mailbox.0.to_vec(),
     };
     let mut page = Page::default();
@@ -358,6 +360,39 @@ mod tests {
         });
         assert_eq!(ranks(read.await.unwrap()), [2]);
         assert_eq!(ranks(store.page(mailbox, None, limit, late).await.unwrap()), [2, 3]);
+    }
+
+    #[tokio::test]
+    async fn an_emptied_mailbox_is_not_scanned() {
+        struct Unscanned<'a>(&'a dyn Scan);
+        impl Lookup for Unscanned<'_> {
+            fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+                self.0.get(family, key)
+            }
+        }
+        impl Scan for Unscanned<'_> {
+            fn scan_with_seeks(
+                &self,
+                _: Family,
+                _: &[u8],
+                _: Option<&[u8]>,
+                _: &mut SeekingVisit<'_>,
+            ) -> Result<(), StoreError> {
+                panic!("this would step over the deleted blobs")
+            }
+        }
+        let directory = tempfile::tempdir().unwrap();
+        let store = RocksStore::open(directory.path()).unwrap();
+        let (mailbox, message) = (MailboxKey::blobs("m"), MessageKey::of("sender", "m", "1"));
+        let at = Moment { now: Millis(1), horizon: Millis(0) };
+        assert!(matches!(
+            store.put(empty_blob(mailbox, message, 0, 0), Quota::UNLIMITED, at).await,
+            Ok(Put::Stored(_))
+        ));
+        store.ack(mailbox, vec![message], at, Duration::from_secs(60)).await.unwrap();
+        let limit = PageLimit { blobs: 10, bytes: usize::MAX };
+        let read = store.read(move |database| page(&Unscanned(database), mailbox, None, limit, at));
+        assert!(read.await.unwrap().blobs.is_empty());
     }
 
     #[tokio::test]
