@@ -125,13 +125,15 @@ impl Room {
             let has_tried = offloads.last().is_some_and(|round| round.begun >= since);
             // Other blobs may take the room that a round has made, so only a round that has moved nothing is the last.
             let is_last = (has_tried && departed() == departed_before) || begun.elapsed() >= MOVES_TIMEOUT;
-            if has_tried {
-                (since, departed_before) = (Instant::now(), departed());
-            }
             match attempt().await {
-                Err(BlobRefusal::StoreFull | BlobRefusal::FairShare) if !is_last => offloads.request(),
+                Err(BlobRefusal::StoreFull | BlobRefusal::FairShare) if !is_last => {}
                 result => return result,
             }
+            // A round that began before this attempt had failed may have seen no need to move anything.
+            if has_tried || since == begun {
+                (since, departed_before) = (Instant::now(), departed());
+            }
+            offloads.request();
             let wait = if permit.is_some() { LOOK_INTERVAL } else { MOVES_TIMEOUT.saturating_sub(begun.elapsed()) };
             tokio::select! {
                 _ = offloads.wait(since, wait) => {}
