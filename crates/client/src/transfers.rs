@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::sync::{Mutex, OwnedMutexGuard, mpsc, oneshot, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::dialer::Dialer;
@@ -27,6 +27,9 @@ use waystation_wire::vauchi::payload::{
 
 /// A smaller chunk takes this much of the window, which limits the number of requests.
 const MIN_CHUNK_BYTES: usize = 32 << 10;
+
+/// How long an upload that was refused waits for the answers to its other chunks.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A client's access to attachments. Clones share the connection, which ends with the last of them.
 #[derive(Debug, Clone)]
@@ -111,7 +114,14 @@ impl Transfers {
             let is_only_chunk = asked.is_empty();
             tokio::select! {
                 biased;
-                stored = oldest_answer(&mut asked) => stored.map(|_| on_stored())?,
+                stored = oldest_answer(&mut asked) => {
+                    if matches!(stored, Err(Error::Refused(_))) {
+                        // A chunk that is still on its way could be stored after the upload has been withdrawn.
+                        let settled = async { while !asked.is_empty() { drop(oldest_answer(&mut asked).await) } };
+                        drop(timeout(SETTLE_TIMEOUT, settled).await);
+                    }
+                    stored.map(|_| on_stored())?;
+                }
                 chunk = async { self.room(is_only_chunk).await; chunks.recv().await }, if is_open => {
                     let Some((index, chunk)) = chunk else {
                         is_open = false;
