@@ -73,6 +73,11 @@ export class Identity {
     return ed25519.sign(bytes, this.#seed);
   }
 
+  /** @internal Whether `meet` would have nothing to do. */
+  knows(other: string): boolean {
+    return this.#sharedKeys.get(other) !== undefined;
+  }
+
   /**
    * @internal Agrees on the key for an id without blocking the thread, as `box` and `unbox` would for a new one.
    * Rejects with `invalid_argument` if the id is no key.

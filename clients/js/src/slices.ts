@@ -8,9 +8,15 @@ const SLICE_MS = 8;
 let beganAt = 0;
 let last = Promise.resolve();
 
+/** Whether a short step may run at once, without the cost of waiting for `timeSlice`. */
+export function hasTime(): boolean {
+  // An application's tests may set the clock back.
+  return Math.abs(performance.now() - beganAt) < SLICE_MS;
+}
+
 /** Resolves when there is time for one more short step. Callers get their turns in the order of their calls. */
 export function timeSlice(): Promise<void> {
-  return (last = last.then(() => (performance.now() - beganAt < SLICE_MS ? undefined : nextSlice())));
+  return (last = last.then(() => (hasTime() ? undefined : nextSlice())));
 }
 
 /** A hidden tab runs its timers only once a second or a minute, but gets messages at once. */

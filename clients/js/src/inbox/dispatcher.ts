@@ -32,9 +32,11 @@ export class Dispatcher {
   readonly #postponed = new Set<Lane>();
   /** The lane whose job keeps all others waiting. */
   #turn?: Lane;
-  #stall?: Timer;
   /** The time that the job gets before its turn ends. */
   #allowedMs = 0;
+  #turnEndsAt = 0;
+  /** Fires no later than the turn ends. Quick jobs share it, because a timer for each step costs more than they do. */
+  #stall?: { timer: Timer; firesAt: number };
   #progress = deferred<void>();
   #count = 0;
   #isStopped = false;
@@ -81,7 +83,7 @@ export class Dispatcher {
   /** Starts no more jobs, and waits for those that run. */
   async stop(): Promise<void> {
     this.#isStopped = true;
-    clearTimeout(this.#stall);
+    clearTimeout(this.#stall?.timer);
     const lanes = [...this.#lanes.values()];
     for (const lane of lanes) clearTimeout(lane.retry);
     for (const lane of lanes) await lane.running;
@@ -106,10 +108,21 @@ export class Dispatcher {
   }
 
   #allow(ms: number): void {
-    const lane = this.#turn;
-    clearTimeout(this.#stall);
     this.#allowedMs = ms;
-    if (!this.#isStopped) this.#stall = setTimeout(() => this.#endTurn(lane), ms);
+    this.#turnEndsAt = performance.now() + ms;
+    if (this.#turnEndsAt < (this.#stall?.firesAt ?? Infinity)) this.#watch(ms);
+  }
+
+  #watch(ms: number): void {
+    clearTimeout(this.#stall?.timer);
+    if (this.#isStopped) return;
+    const check = (): void => {
+      const leftMs = this.#turnEndsAt - performance.now();
+      this.#stall = undefined;
+      if (this.#turn && leftMs > 0) this.#watch(leftMs);
+      else if (this.#turn) this.#endTurn(this.#turn);
+    };
+    this.#stall = { timer: setTimeout(check, ms), firesAt: this.#turnEndsAt };
   }
 
   async #run(lane: Lane): Promise<void> {
@@ -136,11 +149,8 @@ export class Dispatcher {
     this.#progress = deferred();
   }
 
-  #endTurn(lane?: Lane): void {
-    if (this.#turn === lane) {
-      clearTimeout(this.#stall);
-      this.#turn = undefined;
-    }
+  #endTurn(lane: Lane): void {
+    if (this.#turn === lane) this.#turn = undefined;
     this.#next();
     if (!this.#turn) this.onIdle();
   }

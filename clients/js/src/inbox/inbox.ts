@@ -8,7 +8,7 @@ import { messageId } from "../numbering.js";
 import type { RefusedSenders } from "../refused-senders.js";
 import { type Connection, NEGLIGIBLE_BYTES } from "../relay/connection.js";
 import type { Delivery, Limits } from "../relay/protocol.js";
-import { timeSlice } from "../slices.js";
+import { hasTime, timeSlice } from "../slices.js";
 import type { Records } from "../stores/records.js";
 import { backoff, DAY_MS, type Timer } from "../time.js";
 import type { CaughtUp, Options } from "../types.js";
@@ -139,13 +139,16 @@ export class Inbox {
     this.#receipts.flush();
   }
 
-  /** Calls must not overlap. */
-  async receive(delivery: Delivery): Promise<void> {
-    const [session, sender] = [this.#session, claimedSenderOf(delivery.data)];
+  /** If it returns a promise, the next call has to wait for that. */
+  receive(delivery: Delivery): Promise<void> | void {
+    const [session, sender, { identity }] = [this.#session, claimedSenderOf(delivery.data), this.options];
+    if (!this.#takesBlobs(session)) return;
+    const isNew = sender !== undefined && !identity.knows(sender);
+    if (!isNew && hasTime()) return this.#receive(session, delivery);
     // If the sender is no key, the blob will turn out to be unreadable.
-    if (sender && this.#takesBlobs(session)) await this.options.identity.meet(sender).catch(() => {});
-    await timeSlice();
-    if (this.#takesBlobs(session)) this.#receive(session, delivery);
+    return Promise.resolve(isNew && identity.meet(sender).catch(() => {})).then(timeSlice).then(() => {
+      if (this.#takesBlobs(session)) this.#receive(session, delivery);
+    });
   }
 
   #takesBlobs(session?: Session): session is Session {
@@ -201,6 +204,8 @@ export class Inbox {
     await this.#reorder.drained();
     const hasPassed = await this.#dispatcher.drained();
     await this.#runs.end();
+    // A script may exit as soon as it has caught up.
+    this.#session?.connection.flush();
     if (!hasPassed) return "handler_failed";
     if (session?.hasSkipped || session?.missedBytes !== undefined) return "inbox_full";
     if ([...this.#assemblies.values()].some(({ status }) => status === "left")) return "handler_failed";

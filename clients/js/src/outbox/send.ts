@@ -85,20 +85,20 @@ export class Send implements Outgoing {
     return [...this.#copies].map(({ outcome }) => outcome.promise);
   }
 
-  /** Resolves when the send is saved or has failed. A send with a cipher has a single recipient. */
+  /** Resolves when the send is scheduled or has failed. A send with a cipher has a single recipient. */
   async prepare(cipher?: Cipher): Promise<void> {
     try {
       await timeSlice();
       if (cipher) await this.#encrypt(cipher);
       // The send may be aborted during each wait.
-      if (this.#copies.size > 0) await this.#save();
+      if (this.#copies.size > 0 && this.context.records.hasStore) await this.#save();
     } catch (cause) {
       return this.fail(asError(cause, "cipher_failed"));
     }
     if (this.#copies.size === 0) return;
     this.#isSaved = true;
     this.#progressed(0);
-    void this.#start();
+    await this.#start();
   }
 
   /** Takes the place of `prepare` for a send from the store. */
@@ -129,7 +129,7 @@ export class Send implements Outgoing {
     this.data = clear.length > 0 ? concatBytes(clear, encrypted) : encrypted;
   }
 
-  /** The keys of a large group take a while, so they come after the record, and a client may close meanwhile. */
+  /** The keys of a large group take a while, so the record comes first, in case the program ends meanwhile. */
   async #start(): Promise<void> {
     await this.#meetRecipients();
     this.isReady = true;

@@ -124,6 +124,11 @@ export class Connection {
     this.#send(this.#newId(), { type: "Acknowledgment", message_id: blobId, status: "ReceivedByRecipient" });
   }
 
+  /** Hands all frames to the system now, and not at the end of this turn of the event loop. */
+  flush(): void {
+    this.#socket.flush?.();
+  }
+
   end(error: WaystationError): void {
     if (this.#phase === "ended") return;
     this.#phase = "ended";
@@ -153,8 +158,10 @@ export class Connection {
   }
 
   #send(id: string, payload: object, data?: Uint8Array): void {
+    if (this.#socket.readyState !== this.#socket.OPEN) return;
     try {
-      if (this.#socket.readyState === this.#socket.OPEN) this.#socket.send(encodeRequest(id, payload, data));
+      this.#socket.gather?.();
+      this.#socket.send(encodeRequest(id, payload, data));
     } catch (cause) {
       const error = new WaystationError("platform", `the WebSocket cannot send: ${redact(cause)}`);
       queueMicrotask(() => this.end(error));

@@ -1,5 +1,6 @@
 /** The WebSocket of the platform. Node uses the package `ws`: version 20 has no other, and later ones cannot be cut. */
 
+import type { Socket as TcpSocket } from "node:net";
 import { isMultiaddr } from "../arguments.js";
 import { type Reason, WaystationError } from "../errors.js";
 import type { Options, SocketClass } from "../types.js";
@@ -17,6 +18,10 @@ export interface Socket {
   close(code: number): void;
   /** Counts the bytes of unfinished messages too. Only `ws` can tell. */
   countBytesRead?(): number;
+  /** Lets the messages that are sent in this turn of the event loop share one system call. Only `ws` can. */
+  gather?(): void;
+  /** Sends the gathered messages at once. */
+  flush?(): void;
   /** Only `ws` can leave messages in the network for a while. */
   readonly isPaused?: boolean;
   pause?(): void;
@@ -77,7 +82,7 @@ async function loadWs(): Promise<OpenSocket> {
       const socket = new Socket(url, { headers, ...beginningAt(turn) });
       // Bun's replacement for ws lacks these events, and warns of a listener.
       if (onRefused && !globalThis.process.versions.bun) {
-        socket.on("upgrade", ({ socket: tcp }) => Object.assign(socket, { countBytesRead: () => tcp.bytesRead || 0 }));
+        socket.on("upgrade", ({ socket: tcp }) => Object.assign(socket, extrasOf(tcp)));
         socket.on("unexpected-response", (_, { statusCode, headers }) => onRefused(statusCode, headers["retry-after"]));
       }
       return socket as unknown as Socket;
@@ -85,6 +90,18 @@ async function loadWs(): Promise<OpenSocket> {
   } finally {
     for (const name of switches) delete env[name];
   }
+}
+
+function extrasOf(tcp: TcpSocket): Pick<Socket, "countBytesRead" | "gather" | "flush"> {
+  return {
+    countBytesRead: () => tcp.bytesRead || 0,
+    gather() {
+      if (tcp.writableCorked) return;
+      tcp.cork();
+      globalThis.process.nextTick(() => tcp.uncork());
+    },
+    flush: () => tcp.uncork(),
+  };
 }
 
 /**
@@ -105,5 +122,6 @@ function beginningAt(turn: number): object {
 /** Does not wait for the node's close frame, because a frozen node would then keep the process alive. */
 export function destroySocket(socket: Socket, reason: Reason): void {
   socket.close(1000);
+  socket.flush?.();
   socket.terminate?.(reason);
 }

@@ -1,0 +1,131 @@
+/** Keys are agreed on in the background, by the platform if it can, and long work lets the event loop run. */
+
+import assert from "node:assert/strict";
+import { generateKeyPairSync } from "node:crypto";
+import { test } from "node:test";
+import { ed25519 } from "@noble/curves/ed25519.js";
+import { Identity, memoryStore } from "waystation-client";
+import { signer, verifier } from "../dist/primitives.js";
+import { deferred } from "../dist/time.js";
+import { fakeClock } from "./support/clock.js";
+import { HIGH_RATE, startNode } from "./support/node.js";
+import { startDead } from "./support/scripted.js";
+import { until } from "./support/until.js";
+import { countBlobs, leave, numbers, startReader, startUser } from "./support/user.js";
+
+const NO_KEY = "0".repeat(64);
+const PLATFORMS = {
+  "with Web Crypto"() {},
+  "without its curves": (t) => t.mock.method(crypto.subtle, "importKey", () => Promise.reject(new Error("unknown"))),
+  "without Web Crypto": (t) => t.mock.getter(Object.getPrototypeOf(crypto), "subtle", () => undefined),
+};
+
+function newIds(count) {
+  const publicKeys = numbers(count).map(() => generateKeyPairSync("ed25519").publicKey);
+  return publicKeys.map((key) => key.export({ type: "spki", format: "der" }).toString("hex", 12));
+}
+
+/**
+ * Returns the most by which `progress` has risen in one turn of the event loop, during `work`. Each look at the clock
+ * takes a millisecond, so the result does not depend on the machine.
+ */
+async function mostInOneTurn(t, progress, work) {
+  const now = performance.now.bind(performance);
+  let [looks, last, most, next] = [0, 0, 0, undefined];
+  t.mock.method(performance, "now", () => now() + looks++);
+  const look = () => ([most, last] = [Math.max(most, progress() - last), progress()]);
+  const eachTurn = () => (look(), (next = setImmediate(eachTurn)));
+  eachTurn();
+  await work().finally(() => clearImmediate(next));
+  look();
+  return most;
+}
+
+for (const [platform, arrange] of Object.entries(PLATFORMS)) {
+  test(`${platform}, keys and signatures are those of noble`, async (t) => {
+    arrange(t);
+    const [alice, bob, text] = [Identity.generate(), Identity.generate(), Uint8Array.of(1, 2, 3)];
+    await alice.meet(bob.id);
+    assert.deepEqual([alice.knows(bob.id), bob.unbox(alice.id, alice.box(bob.id, text))], [true, text]);
+    await assert.rejects(alice.meet(NO_KEY), { reason: "invalid_argument" });
+
+    const { secretKey, publicKey } = ed25519.keygen();
+    const [signature, verify] = [await signer(secretKey)(text), verifier(publicKey)];
+    assert.deepEqual(signature, ed25519.sign(text, secretKey));
+    assert.deepEqual([await verify(signature, text), await verify(signature, text.slice(1))], [true, false]);
+    // Under the neutral point as a key, the neutral point and a zero sign any message.
+    const neutral = ed25519.Point.ZERO.toBytes();
+    assert.equal(await verifier(neutral)(Uint8Array.of(...neutral, ...new Uint8Array(32)), text), false);
+  });
+}
+
+test("the platform agrees on each key once, and signs and checks the chunks of a file", async (t) => {
+  const mocks = ["deriveBits", "sign", "verify"].map((name) => t.mock.method(crypto.subtle, name).mock);
+  const node = await startNode(t);
+  const [alice, bob] = [startUser(t, node), startReader(t, node)];
+  await Promise.all(numbers(3).map((text) => alice.send(bob.id, text)));
+  await alice.sendAttachment([bob.id], new Blob(["contents"]));
+  assert.equal(await new Response((await bob.received(4))[3].attachment.stream()).text(), "contents");
+  assert.deepEqual(await Promise.all(mocks.map(({ calls }) => calls.length)), [2, 1, 1]);
+  await Promise.all(mocks.flatMap(({ calls }) => calls.map(({ result }) => result)));
+});
+
+for (const [name, send] of [
+  ["one message", (client, ids) => client.sendToMany(ids, "hello")],
+  ["a message each", (client, ids) => Promise.all(ids.map((id) => client.send(id, "hello")))],
+  ["an attachment", (client, ids) => client.sendAttachment(ids, new Blob(["hello"]))],
+]) {
+  test(`the event loop runs while 100 new recipients get ${name}`, async (t) => {
+    PLATFORMS["without Web Crypto"](t);
+    const [alice, ids] = [startUser(t, await startNode(t, HIGH_RATE)), newIds(100)];
+    const known = () => ids.filter((id) => alice.identity.knows(id)).length;
+    assert.ok((await mostInOneTurn(t, known, () => send(alice, ids))) <= 25);
+  });
+}
+
+test("the event loop runs during a backlog from 100 new senders, which keeps its order", async (t) => {
+  PLATFORMS["without Web Crypto"](t);
+  const [node, identity] = [await startNode(t, HIGH_RATE), Identity.generate()];
+  const senders = numbers(100).map(() => Identity.generate());
+  await leave(node, identity, ...senders.map((sender, index) => [sender, String(index)]));
+  const bob = startUser(t, node, { identity });
+  const progress = () => bob.messages.length + senders.filter(({ id }) => identity.knows(id)).length;
+  assert.ok((await mostInOneTurn(t, progress, () => bob.caughtUp())) <= 25);
+  assert.deepEqual(bob.messages.map((message) => message.text()), numbers(100));
+});
+
+test("a message to a group is saved before its keys are known, so the next client can send it", async (t) => {
+  const [node, identity, store] = [await startNode(t), Identity.generate(), memoryStore()];
+  const [bob, stuck] = [startUser(t, node), deferred()];
+  const first = startUser(t, await startDead(t), { identity: Identity.importSecret(identity.exportSecret()), store });
+  t.mock.method(first.identity, "meet", () => stuck.promise);
+  await new Promise((onProgress) => first.sendToMany([NO_KEY, bob.id], "hello", { onProgress }));
+  const second = startUser(t, node, { identity, store });
+  assert.deepEqual([await bob.texts(1), second.errors], [["hello"], ["invalid_argument"]]);
+  await until(async () => (await store.list("")).length === 0);
+  stuck.resolve();
+});
+
+test("a first message still leaves if the client is closed right after the call", async (t) => {
+  const [node, identity] = [await startNode(t), Identity.generate()];
+  fakeClock(t, Date.now());
+  const alice = startUser(t, node);
+  await alice.caughtUp();
+  await Promise.all([alice.send(identity.id, "goodbye"), alice.close()]);
+  assert.equal(await countBlobs(node, identity), 1);
+});
+
+test("an id that is no key fails alone, reaches no cipher, and leaves nothing in the store", async (t) => {
+  const [node, store] = [await startNode(t), memoryStore()];
+  const encrypt = t.mock.fn((_, data) => data);
+  const bob = startReader(t, node);
+  for (const options of [{ store }, { store, cipher: { encrypt } }]) {
+    const alice = startUser(t, node, options);
+    const { copies } = await alice.sendAttachment([NO_KEY, bob.id], new Blob(["file"]));
+    for (const outcomes of [copies, await alice.sendToMany([NO_KEY, bob.id], "hello")]) {
+      assert.deepEqual(outcomes.map(({ status, error }) => error?.reason ?? status), ["invalid_argument", "stored"]);
+    }
+    await alice.close();
+  }
+  assert.deepEqual([encrypt.mock.calls.map(({ arguments: [to] }) => to), await store.list("")], [[bob.id, bob.id], []]);
+});
