@@ -278,7 +278,10 @@ export interface Cipher {
   decrypt(from: string, ciphertext: Uint8Array): Uint8Array | Promise<Uint8Array>;
 }
 
-/** Durable storage. Keys have at most 240 of the characters `a-z0-9.-`. Writes take effect in the order of calls. */
+/**
+ * Durable storage. Keys have at most 240 of the characters `a-z0-9.-`. Writes take effect in the order of calls. The
+ * client makes many calls at once, which may share a commit.
+ */
 export interface Store {
   /** Marks a store that ends with the process. The client never trusts it with the only copy of a chunk. */
   readonly isVolatile?: boolean;

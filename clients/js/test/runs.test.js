@@ -7,6 +7,7 @@ import { setImmediate as nextTurn } from "node:timers/promises";
 import { Identity, memoryStore, seal } from "waystation-client";
 import { Handled } from "../dist/inbox/handled.js";
 import { Runs } from "../dist/inbox/runs.js";
+import { Confirmations } from "../dist/outbox/confirmations.js";
 import { Records } from "../dist/stores/records.js";
 import { deferred } from "../dist/time.js";
 import { fakeClock } from "./support/clock.js";
@@ -207,6 +208,17 @@ test("sends wait for the store together, leave only when they are saved, and kee
   store.open();
   await sending;
   assert.deepEqual([await startUser(t, node, { identity }).texts(200), await store.list("")], [numbers(200), []]);
+});
+
+test("confirmed sends leave the store in runs while many answers are due, and otherwise at once", async (t) => {
+  const [clock, confirmations, ended] = [fakeClock(t), new Confirmations(), []];
+  const confirm = async (name, blobsInFlight) => (await confirmations.add(blobsInFlight), ended.push(name));
+  const first = confirm("a", 100);
+  await clock.tickAsync(RUN_MS - 1);
+  assert.deepEqual(ended, []);
+  await Promise.all([first, confirm("b", 100), clock.tickAsync(1)]);
+  await Promise.all([confirm("c", 100), confirm("d", 0)]);
+  assert.deepEqual([ended.sort(), clock.countTimers()], [["a", "b", "c", "d"], 0]);
 });
 
 test("a send that is saved early does not overtake the one before it", async (t) => {

@@ -7,6 +7,7 @@ import { Numbering } from "../numbering.js";
 import type { Records } from "../stores/records.js";
 import { deferred } from "../time.js";
 import type { Contents, CopyOutcome, Options, PendingSend, SendOptions, Sent } from "../types.js";
+import { Confirmations } from "./confirmations.js";
 import { keyOf, load, type SavedSend } from "./saved.js";
 import type { Scheduler } from "./scheduler.js";
 import { ENTRY_BYTES, Send, type SendContext } from "./send.js";
@@ -48,7 +49,8 @@ export class Outbox {
       void work.then(() => this.#writing.delete(work));
     };
     const [{ identity, onSettled }, released] = [options, this.#released.bind(this)];
-    this.#context = { identity, scheduler, records, report, onSettled, writing, pointerFailed, released };
+    const parts = { identity, scheduler, records, confirmations: new Confirmations() };
+    this.#context = { ...parts, report, onSettled, writing, pointerFailed, released };
   }
 
   get pending(): PendingSend[] {

@@ -56,6 +56,10 @@ export class Scheduler {
     return this.#session?.limits;
   }
 
+  get blobsInFlight(): number {
+    return this.#inFlight.blobs;
+  }
+
   get isBlocked(): boolean {
     return [...this.#queues.values()].some((queue) => queue.blockedBy);
   }

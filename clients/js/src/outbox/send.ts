@@ -11,6 +11,7 @@ import { timeSlice } from "../slices.js";
 import type { Records } from "../stores/records.js";
 import { DAY_MS, deferred, type Deferred, type Timer } from "../time.js";
 import type { Cipher, CopyOutcome, Options, PendingSend, SendOptions, Sent } from "../types.js";
+import type { Confirmations } from "./confirmations.js";
 import { type Address, save, type SavedSend } from "./saved.js";
 import type { Scheduler } from "./scheduler.js";
 import { type Outgoing, type Terms, Transfer } from "./transfer.js";
@@ -22,6 +23,7 @@ export interface SendContext {
   identity: Identity;
   scheduler: Scheduler;
   records: Records;
+  confirmations: Confirmations;
   report: Report;
   onSettled: Options["onSettled"];
   /** Is given the work on the record, for which a closing client waits. It must not reject. */
@@ -240,9 +242,12 @@ export class Send implements Outgoing {
    * contents too, is rewritten only if a copy must not be resumed, or if the others may wait for long.
    */
   async #updateRecord(): Promise<void> {
-    const { records, scheduler, report } = this.context;
+    const { confirmations, records, scheduler, report } = this.context;
     const kept = (): number => this.#copies.size + this.#unreported.size;
-    if (kept() === 0) return records.delete(this.key);
+    if (kept() === 0) {
+      if (records.hasStore && !this.#hasFailed) await confirmations.add(scheduler.blobsInFlight);
+      return records.delete(this.key);
+    }
     // The other answers to the same frame are handled first.
     await Promise.resolve();
     if (kept() === 0 || kept() === this.#savedCopies) return;
