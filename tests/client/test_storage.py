@@ -70,6 +70,22 @@ def test_only_one_of_two_tabs_handles_a_message(scene):
     assert sorted(handled) == sorted(TEXTS)
 
 
+def test_two_tabs_share_a_backlog_of_several_runs_and_senders(scene):
+    scene.settings["RELAY_RATE_LIMIT"] = "100000"
+    [node] = scene.start_nodes(1)
+    pages = [scene.open_tab(), scene.open_tab()]
+    texts = {name: [f"{name} {number:03}" for number in range(100)] for name in ("bob", "carol", "dave")}
+    for name, own in texts.items():
+        User(pages[0], name, [node], is_persistent=True).send("alice", *own)
+
+    tabs = [User(page, "alice", [node], is_persistent=True) for page in pages]
+    for tab in tabs:
+        assert tab.read("client.caughtUp()") == {"complete": True}
+    handled = [[message["text"] for message in tab.read("received")] for tab in tabs]
+    assert all(each == sorted(each) for each in handled), "a tab has changed the order"
+    assert sorted(handled[0] + handled[1]) == [text for own in texts.values() for text in own]
+
+
 def test_a_visit_and_an_open_page_handle_each_message_once(scene):
     [node] = scene.start_nodes(1)
     page, other = scene.open_tab(), scene.open_tab()
