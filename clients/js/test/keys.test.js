@@ -6,6 +6,7 @@ import { test } from "node:test";
 import { ed25519 } from "@noble/curves/ed25519.js";
 import { Identity, memoryStore } from "waystation-client";
 import { signer, verifier } from "../dist/primitives.js";
+import { timeSlice } from "../dist/slices.js";
 import { deferred } from "../dist/time.js";
 import { fakeClock } from "./support/clock.js";
 import { HIGH_RATE, startNode } from "./support/node.js";
@@ -92,6 +93,15 @@ test("the event loop runs during a backlog from 100 new senders, which keeps its
   const progress = () => bob.messages.length + senders.filter(({ id }) => identity.knows(id)).length;
   assert.ok((await mostInOneTurn(t, progress, () => bob.caughtUp())) <= 25);
   assert.deepEqual(bob.messages.map((message) => message.text()), numbers(100));
+});
+
+test("steps take their turns in order, also without MessageChannel", async (t) => {
+  const [{ MessageChannel }, steps] = [globalThis, []];
+  globalThis.MessageChannel = undefined;
+  t.after(() => (globalThis.MessageChannel = MessageChannel));
+  const work = () => Promise.all(numbers(100).map((step) => timeSlice().then(() => steps.push(step))));
+  assert.ok((await mostInOneTurn(t, () => steps.length, work)) <= 25);
+  assert.deepEqual(steps, numbers(100));
 });
 
 test("a message to a group is saved before its keys are known, so the next client can send it", async (t) => {
