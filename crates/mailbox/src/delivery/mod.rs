@@ -168,6 +168,9 @@ impl Delivery {
         let memory = Allowance::default();
         while session.delivery.lock().next_pass() {
             if session.delivery.lock().backlog.begin_search() {
+                let subjects = [Subject::Mailbox(session.blobs), Subject::Devices(&session.who.client_id)];
+                // A store that has stalled delivers nothing anyway.
+                let _ = self.context.cluster.unless_stalled(self.purges.until_applied(&subjects)).await;
                 hints = Self::leave_to_client(session, &self.find_backlog(session).await);
                 session.delivery.lock().repeat_pass();
                 continue;

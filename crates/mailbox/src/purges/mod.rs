@@ -31,7 +31,9 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::OptionFuture;
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use super::author;
 use super::context::Context;
@@ -94,6 +96,8 @@ pub struct Purges {
     nodes: Arc<Nodes>,
     steps: Mutex<ClockSteps>,
     recent: Mutex<Recent>,
+    /// By the keys of their subjects, the purges that are being applied here. Each holds a receiver until it is done.
+    underway: Mutex<HashMap<Bytes, watch::Sender<()>>>,
     /// When the latest complete comparison with another node began, by the monotonic clock.
     compared_at: AtomicU64,
     /// Lets one purge of a mailbox run at a time, so that none reports before the other has counted. The locks are
@@ -113,6 +117,7 @@ impl Purges {
             nodes,
             steps: Mutex::new(ClockSteps::new(Clocks::read())),
             recent: Mutex::default(),
+            underway: Mutex::default(),
             compared_at: AtomicU64::default(),
             deleting: std::array::from_fn(|_| tokio::sync::Mutex::default()),
             contested: Mutex::default(),
@@ -171,6 +176,11 @@ impl Purges {
         {
             return Ok(Purged { deleted: self.store.purge_all(mailbox).await?, is_safe: true });
         }
+        let _underway = {
+            let mut underway = self.underway.lock();
+            underway.retain(|_, purges| !purges.is_closed());
+            underway.entry(subject.key()).or_default().subscribe()
+        };
         // Cap the time at the present. It can lie in the future if a clock was set back since it was converted.
         let purge = MailPurge { until_ms: purge.until_ms.min(self.observe_clock().now.0), ..purge.clone() };
         if !self.admit(&purge).await? {
@@ -192,6 +202,15 @@ impl Purges {
             deleted += self.delete(subject, &purge, until).await?;
         }
         Ok(Purged { deleted, is_safe })
+    }
+
+    /// Waits for the purges of these mailboxes that this store is still applying. Their clients do not wait for a slow
+    /// store, and may be back to read before it is done.
+    pub async fn until_applied(&self, subjects: &[Subject<'_>]) {
+        for subject in subjects {
+            let underway = self.underway.lock().get(&subject.key()).cloned();
+            OptionFuture::from(underway.as_ref().map(watch::Sender::closed)).await;
+        }
     }
 
     /// Returns whether a purge may be applied here. A void purge is kept in [`Purges::contested`] if its author's key

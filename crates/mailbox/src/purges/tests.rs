@@ -59,6 +59,21 @@ async fn an_older_purge_does_not_replace_the_record_of_a_newer_one() {
 }
 
 #[tokio::test]
+async fn a_reader_waits_for_the_purge_of_its_mailbox_in_a_slow_store() {
+    let blobs: Arc<dyn Mailboxes> = Arc::new(MemoryMailboxes::new());
+    let [own, other] = ["own", "other"].map(|name| [Subject::Mailbox(MailboxKey::blobs(name))]);
+    let (answer, answered) = tokio::sync::oneshot::channel::<()>();
+    let purges = purges(&blobs, |_| answered.map(drop).boxed());
+    let purge = MailPurge { until_ms: time::now().0, epoch: 1, ..own[0].purge() };
+    let (mut applying, mut reader) = (Box::pin(purges.apply(&purge)), Box::pin(purges.until_applied(&own)));
+    assert!(futures::poll!(&mut applying).is_pending() && futures::poll!(&mut reader).is_pending());
+    assert!(purges.until_applied(&other).now_or_never().is_some());
+    drop(answer);
+    assert_eq!(applying.await, Ok(Purged::NOTHING));
+    assert!(reader.now_or_never().is_some());
+}
+
+#[tokio::test]
 async fn a_blob_stored_during_a_purge_is_kept() {
     let (blobs, mailbox): (Arc<dyn Mailboxes>, _) = (Arc::new(MemoryMailboxes::new()), MailboxKey::blobs("m"));
     let put = move |blobs: Arc<dyn Mailboxes>, id: &'static str| async move {
