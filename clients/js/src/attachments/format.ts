@@ -17,6 +17,8 @@ export const ID_BYTES = 32;
 const MAX_BYTES = { name: 1024, type: 255, data: 8192 };
 const POINTER_AT = { size: 64, chunkBytes: 72, name: 76 };
 const CHUNK_AT = { nonce: 64, box: 88 };
+/** To encrypt into a given buffer, noble needs this much room beyond the data. */
+const WORKSPACE_BYTES = 32;
 
 /** The part of a pointer that the application chooses. */
 export interface Description {
@@ -104,8 +106,13 @@ export async function sealFileChunk(keys: Keys, index: number, data: Uint8Array)
   const sign = signers.get(keys) ?? signer(hexToBytes(keys.seed));
   signers.set(keys, sign);
   const nonce = randomBytes(CHUNK_AT.box - CHUNK_AT.nonce);
-  const body = concatBytes(nonce, xsalsa20poly1305(hexToBytes(keys.key), nonce).encrypt(data));
-  return concatBytes(await sign(await statement(index, body)), body);
+  // Each further buffer of this size keeps the garbage collector busy, so the cipher works in the chunk itself.
+  const chunk = new Uint8Array(data.length + CHUNK_OVERHEAD);
+  const workspace = chunk.subarray(-(data.length + WORKSPACE_BYTES));
+  chunk.set(xsalsa20poly1305(hexToBytes(keys.key), nonce).encrypt(data, workspace), CHUNK_AT.box);
+  chunk.set(nonce, CHUNK_AT.nonce);
+  chunk.set(await sign(await statement(index, chunk.subarray(CHUNK_AT.nonce))));
+  return chunk;
 }
 
 /** Rejects with `damaged` unless the owner has sealed the chunk for this place in the file. */

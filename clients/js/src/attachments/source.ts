@@ -41,6 +41,11 @@ export class Source {
     for (let piece; (piece = await this.task.race(this.#next(total, chunkBytes))); ) {
       total += piece.length;
       if (total > (this.size ?? Infinity)) break;
+      // A stream may reuse its buffer, so only the slices of a `Blob` need no copy.
+      if (this.blob && filled === 0 && piece.length === chunkBytes) {
+        yield piece;
+        continue;
+      }
       while (piece.length > 0) {
         const part = piece.subarray(0, chunkBytes - filled);
         chunk.set(part, filled);
