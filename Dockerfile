@@ -5,7 +5,7 @@
 
 # Debian 13's glibc runs what is compiled against Debian 12's.
 ARG BASE=gcr.io/distroless/cc-debian13:nonroot
-ARG RUST=rust:1.95-slim-bookworm
+ARG RUST=rust:1.100-slim-bookworm
 
 FROM scratch AS empty
 WORKDIR /data

@@ -2,7 +2,7 @@
 # mounts volumes for root. The settings that every service needs are here too.
 
 ARG BASE=gcr.io/distroless/cc-debian13
-ARG RUST=rust:1.95-slim-bookworm
+ARG RUST=rust:1.100-slim-bookworm
 
 # Up to `COPY . .`, these stages are the same as in the main Dockerfile, so that both images share those layers.
 FROM ${RUST} AS manifests
