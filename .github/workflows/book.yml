@@ -24,6 +24,9 @@ jobs:
           init-shell: none
           micromamba-binary-path: ${{ runner.temp }}/bin/micromamba
           post-cleanup: none
+      - uses: actions/setup-node@v7
+        with:
+          node-version: 26
       - run: make book
         env:
           BOOK_DIR: ${{ runner.temp }}/book

@@ -19,7 +19,7 @@ concurrency:
 
 env:
   # The oldest that Cargo.toml allows. A newer clippy has new lints, which would fail changes that did not cause them.
-  RUSTUP_TOOLCHAIN: "1.95"
+  RUSTUP_TOOLCHAIN: "1.100"
   # A runner compiles the relay once and prints no backtrace, so it needs neither incremental state nor line tables.
   CARGO_INCREMENTAL: 0
   CARGO_PROFILE_DEV_DEBUG: 0
@@ -64,6 +64,9 @@ jobs:
           init-shell: none
           micromamba-binary-path: ${{ runner.temp }}/bin/micromamba
           post-cleanup: none
+      - uses: actions/setup-node@v7
+        with:
+          node-version: 26
       - uses: ./.github/actions/rust
         with:
           job: ${{ matrix.concern }}
@@ -99,7 +102,7 @@ jobs:
 
   arm64:
     runs-on: ubuntu-24.04-arm
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v7

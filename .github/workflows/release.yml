@@ -43,7 +43,7 @@ jobs:
     runs-on: macos-15
     timeout-minutes: 30
     env:
-      RUSTUP_TOOLCHAIN: "1.95"
+      RUSTUP_TOOLCHAIN: "1.100"
       CARGO_PROFILE_RELEASE_STRIP: symbols
     steps:
       - uses: actions/checkout@v7
@@ -66,7 +66,7 @@ jobs:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
     # A binary built with the runner's own libraries would load neither on Debian 12 nor on Red Hat 9.
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v7
@@ -98,6 +98,9 @@ jobs:
       - uses: actions/checkout@v7
         with:
           persist-credentials: false
+      - uses: actions/setup-node@v7
+        with:
+          node-version: 26
       - run: scripts/release.sh library
       - uses: actions/upload-artifact@v7
         with:
