@@ -28,7 +28,7 @@ if [ -n "${REPOSITORY:-}" ]; then
 fi
 
 programs=$(scripts/tools/conda.sh mdbook $MDBOOK)
-command -v npm >/dev/null || fail "npm is missing; install Node.js 20.19 or newer, then repeat"
+command -v npm >/dev/null || fail "npm is missing; install Node.js 26 or newer, then repeat"
 make -s {scripts/book,clients/js}/node_modules/.package-lock.json >&2
 
 work=$(mktemp -d)

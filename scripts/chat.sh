@@ -8,9 +8,9 @@ cd "$(dirname "$0")/.."
 
 fail() { printf 'chat: %s\n' "$*" >&2; exit 1; }
 
-command -v npm >/dev/null || fail "npm is missing; install Node.js 20.19 or newer, then repeat"
-node -e 'process.exit(process.versions.node.localeCompare("20.19", "en", { numeric: true }) < 0 ? 1 : 0)' ||
-    fail "Node.js $(node --version) is too old; install 20.19 or newer, then repeat"
+command -v npm >/dev/null || fail "npm is missing; install Node.js 26 or newer, then repeat"
+node -e 'process.exit(parseInt(process.versions.node) < 26 ? 1 : 0)' ||
+    fail "Node.js $(node --version) is too old; install 26 or newer, then repeat"
 [ -z "${BINARY:-}" ] || command -v "$BINARY" >/dev/null || fail "BINARY=$BINARY is not a program"
 make -s library examples/chat/node_modules/.package-lock.json
 

@@ -57,18 +57,17 @@ check_python() {
 
 check_javascript() {
     local programs=scripts/lint/node_modules/.bin
-    command -v npm >/dev/null || fail "npm is missing; install Node.js 20.19 or newer, then repeat"
+    command -v npm >/dev/null || fail "npm is missing; install Node.js 26 or newer, then repeat"
     make -s library {scripts/lint,examples,examples/chat,tests/interop}/node_modules/.package-lock.json >&2
     files '*.js' '*.mjs' '*.cjs' '*.ts' ':!clients' |
         xargs -d '\n' $programs/eslint --config scripts/lint/eslint.config.js --max-warnings 0 --no-warn-ignored
-    local check_types=("$programs/tsc" --noEmit --allowJs --checkJs --strict --skipLibCheck --module nodenext
-        --typeRoots scripts/lint/node_modules/@types)
+    local check_types=("$programs/tsc" --noEmit --allowJs --strict --skipLibCheck --module nodenext
+        --typeRoots scripts/lint/node_modules/@types --types node)
     # The examples and the tests each install js-libp2p, and one run would mix up their types.
-    files '*.js' '*.mjs' '*.cjs' ':!tests' ':!clients' | xargs -d '\n' "${check_types[@]}"
-    files tests/{client,examples,nemesis}/'*js' ':!tests/client/platforms' | xargs -d '\n' "${check_types[@]}"
+    files '*.js' '*.mjs' '*.cjs' ':!tests' ':!clients' | xargs -d '\n' "${check_types[@]}" --checkJs
+    files tests/{client,examples,nemesis}/'*js' ':!tests/client/platforms' | xargs -d '\n' "${check_types[@]}" --checkJs
     # This file asks for the check by a comment, so that the older helpers which it imports are not checked.
-    $programs/tsc --noEmit --allowJs --strict --skipLibCheck --module nodenext \
-        --typeRoots scripts/lint/node_modules/@types tests/soak/traffic/peers.mjs
+    "${check_types[@]}" tests/soak/traffic/peers.mjs
     $programs/tsc --project examples/chat
 }
 

@@ -13,7 +13,7 @@ cd "$(dirname "$0")/.."
 
 fail() { printf 'providers: %s\n' "$*" >&2; exit 1; }
 
-command -v npm >/dev/null || fail "npm is missing; install Node.js 20.19 or newer, then repeat"
+command -v npm >/dev/null || fail "npm is missing; install Node.js 26 or newer, then repeat"
 command -v openssl >/dev/null || deploy/debian/require.sh openssl
 binary=$(scripts/tools/binary.sh)
 ntfy=$(scripts/tools/conda.sh ntfy $NTFY)

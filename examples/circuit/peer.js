@@ -3,7 +3,6 @@
 // usage: peer.js RELAY[,RELAY]   keep a reservation at one of these nodes, print the peer id, and answer greetings
 //        peer.js RELAY ID TEXT   greet the peer with this id, whose reservation may be at any node
 
-import '../node20.js'
 import { setTimeout as pause } from 'node:timers/promises'
 import { noise } from '@chainsafe/libp2p-noise'
 import { yamux } from '@chainsafe/libp2p-yamux'

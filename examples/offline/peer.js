@@ -4,7 +4,6 @@
 //        peer.js KEY_FILE RELAY ID TEXT   leave a message for the peer with this id
 //        peer.js KEY_FILE RELAY           print the messages that are waiting
 
-import '../node20.js'
 import { randomBytes } from 'node:crypto'
 import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { noise } from '@chainsafe/libp2p-noise'

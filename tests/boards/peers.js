@@ -1,15 +1,12 @@
 // Two libp2p peers: one has a reservation at the first relay, the other finds and dials it through each.
 // usage: node peers.js RELAY_ADDRESS…
 
-import '../interop/shim.js'
 // This folder has no modules of its own.
 import { multiaddr } from '../interop/node_modules/@multiformats/multiaddr/dist/src/index.js'
-
-// After the shim, which they need.
-const { reservationAt, startPeer, stopPeers, through } = await import('../interop/peer.js')
-const { ping } = await import('../interop/ping.js')
-const { discover, register } = await import('../interop/rendezvous.js')
-const { inTime } = await import('../interop/until.js')
+import { reservationAt, startPeer, stopPeers, through } from '../interop/peer.js'
+import { ping } from '../interop/ping.js'
+import { discover, register } from '../interop/rendezvous.js'
+import { inTime } from '../interop/until.js'
 
 const NAMESPACE = 'waystation/boards'
 // Prometheus must see a counter at two values before it has a rate.

@@ -1,6 +1,5 @@
 // js-libp2p and kubo against clusters of the Waystation that BINARY names: `make interop`.
 
-import './shim.js'
 
 import { test } from 'node:test'
 import * as dial from './checks/dial.js'

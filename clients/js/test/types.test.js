@@ -1,14 +1,14 @@
 /** The examples of guide and reference compile as strict TypeScript, and so does a program for the last release. */
 
 import assert from "node:assert/strict";
+import { spawnSync } from "node:child_process";
 import { mkdirSync, readFileSync, symlinkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
-import { fileURLToPath } from "node:url";
-import ts from "typescript";
 import { newDirectory } from "./support/node.js";
 
-const LIBRARY = fileURLToPath(new URL("..", import.meta.url));
+const LIBRARY = join(import.meta.dirname, "..");
+const TSC = join(LIBRARY, "node_modules/.bin/tsc");
 const PAGES = { guide: "../../docs/applications.md", reference: "README.md" };
 
 /** The names that the examples leave to the application. */
@@ -63,10 +63,9 @@ test("the examples and a program for the last release compile as strict TypeScri
   symlinkSync(LIBRARY, join(project, "node_modules/waystation-client"));
   for (const [name, code] of Object.entries(files)) writeFileSync(join(project, name), code);
   const typeRoots = [join(LIBRARY, "node_modules/@types")];
-  const options = { strict: true, checkJs: true, module: ts.ModuleKind.NodeNext, types: ["node"], typeRoots };
-  const program = ts.createProgram(Object.keys(files).map((name) => join(project, name)), { ...options, noEmit: true });
-  const errors = program.getRootFileNames().flatMap((name) => {
-    return ts.getPreEmitDiagnostics(program, program.getSourceFile(name));
-  });
-  assert.equal(ts.formatDiagnostics(errors, ts.createCompilerHost(options)), "");
+  const options = { strict: true, checkJs: true, noEmit: true, module: "nodenext", types: ["node"], typeRoots };
+  const config = { compilerOptions: options, files: Object.keys(files) };
+  writeFileSync(join(project, "tsconfig.json"), JSON.stringify(config));
+  const { status, stdout, stderr } = spawnSync(TSC, { cwd: project, encoding: "utf8" });
+  assert.equal(status, 0, stdout + stderr);
 });

@@ -2,17 +2,14 @@
 // js-libp2p peers visit a resident, who stays at the steady node. Each result is a line of JSON on standard output.
 // usage: node peers.mjs RATE TCP_ADDRESS,TLS_ADDRESS…   (a pair for each node, that of the steady node first)
 
-import '../../interop/shim.js'
 import { randomBytes } from 'node:crypto'
 import { setTimeout as pause } from 'node:timers/promises'
 // This folder has no modules of its own.
 import { byteStream } from '../../interop/node_modules/@libp2p/utils/dist/src/index.js'
 import { multiaddr } from '../../interop/node_modules/@multiformats/multiaddr/dist/src/index.js'
-
-// These need the shim.
-const { reservationAt, startPeer, through } = await import('../../interop/peer.js')
-const { discover, register } = await import('../../interop/rendezvous.js')
-const { inTime, until } = await import('../../interop/until.js')
+import { reservationAt, startPeer, through } from '../../interop/peer.js'
+import { discover, register } from '../../interop/rendezvous.js'
+import { inTime, until } from '../../interop/until.js'
 
 /** @typedef {Awaited<ReturnType<typeof startPeer>>} Peer */
 /** @typedef {ReturnType<typeof multiaddr>} Address */

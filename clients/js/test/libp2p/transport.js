@@ -1,4 +1,3 @@
-import "../../../../tests/interop/shim.js";
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { buffer } from "node:stream/consumers";
