@@ -13,7 +13,7 @@ TSC = LIBRARY / "node_modules/.bin/tsc"
 VITE = ROOT / "tests/client/node_modules/.bin/vite"
 TIMEOUT_SECONDS = 300
 README_URL = "ws://localhost:8080"
-REACT_NATIVE = "0.81.6"
+REACT_NATIVE = "0.89.1"
 # Such a node makes credentials, and opens no port for TURN.
 TURN = {
     "RELAY_SERVICES": "mailbox,turn",

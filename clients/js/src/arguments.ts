@@ -45,7 +45,7 @@ export function parseUrl(input: unknown): string {
   if (/[?&]access_token=/.test(text)) throw invalid("a URL has an access_token; pass it as the option token");
   if (!/^(ws|http)s?:\/\//i.test(text)) throw invalid(`"${text}" must begin with ws://, wss://, http:// or https://`);
   try {
-    // React Native's URL has no setters, and finds the origin only after http or https.
+    // React Native's URL cannot set its protocol, and finds the origin only after http or https.
     const { href, origin } = new URL(text.replace(/^(ws|http)/i, "http").replace(/#.*/s, ""));
     return (href === `${origin}/` ? origin : href).replace(/^http/, "ws");
   } catch {

@@ -21,7 +21,7 @@ import { Dialer, type DialerEvents } from "./relay/dialer.js";
 import type { Limits } from "./relay/protocol.js";
 import { loadSockets } from "./relay/socket.js";
 import { Records } from "./stores/records.js";
-import { DAY_MS, deferred, type Deferred, within } from "./time.js";
+import { DAY_MS, deferred, within } from "./time.js";
 import type {
   Attachment,
   AttachmentOptions,
@@ -68,7 +68,7 @@ export class Client {
   readonly #turn: Turn;
   readonly #closed = new AbortController();
   /** The calls of `caughtUp` that have no result yet. */
-  readonly #waiters = new Set<Deferred<CaughtUp>>();
+  readonly #waiters = new Set<PromiseWithResolvers<CaughtUp>>();
   /** The last failure of each node since the client was connected, so that only news is reported. */
   readonly #failures = new Map<string | undefined, string>();
   #backlog?: CaughtUp;
@@ -316,7 +316,7 @@ export class Client {
     for (const waiter of this.#waiters) void this.#answer(waiter, backlog);
   }
 
-  async #answer(waiter: Deferred<CaughtUp>, backlog: CaughtUp): Promise<void> {
+  async #answer(waiter: PromiseWithResolvers<CaughtUp>, backlog: CaughtUp): Promise<void> {
     const reason = await this.#inbox?.drained();
     this.#waiters.delete(waiter);
     waiter.resolve(reason ? { complete: false, reason } : backlog);

@@ -18,7 +18,7 @@ export function backoff(failures: number, longestMs: number): number {
  * first. It leaves no timer that would keep a process alive.
  */
 export async function within<T>(ms: number, work: Promise<T>, signal?: AbortSignal): Promise<T | "timeout"> {
-  const late = deferred<"timeout">();
+  const late = Promise.withResolvers<"timeout">();
   const timer = setTimeout(() => late.resolve("timeout"), ms);
   const abort = (): void => late.reject(reasonOf(signal));
   if (signal?.aborted) abort();
@@ -36,25 +36,18 @@ export function secondsUntil(time?: number): number | undefined {
   return time && Math.max(1, Math.ceil((time - Date.now()) / 1000));
 }
 
-/** React Native's signals keep no reason. */
+/** The signals of older React Native releases keep no reason. */
 export function reasonOf(closed?: AbortSignal): Error {
   return (closed?.reason as Error | undefined) ?? new WaystationError("closed");
 }
 
 export async function pause(ms: number, signal: AbortSignal): Promise<void> {
-  await within(ms, deferred().promise, signal);
+  await within(ms, new Promise(() => {}), signal);
 }
 
-export interface Deferred<T> {
-  promise: Promise<T>;
-  resolve: (value: T) => void;
-  reject: (error: Error) => void;
-}
-
-/** Is `Promise.withResolvers`, which Node 20 lacks. A rejection that nobody awaits is not an error. */
-export function deferred<T>(): Deferred<T> {
-  const result = {} as Deferred<T>;
-  result.promise = new Promise<T>((resolve, reject) => Object.assign(result, { resolve, reject }));
+/** Like `Promise.withResolvers`, but a rejection that nobody awaits is not an error. */
+export function deferred<T>(): PromiseWithResolvers<T> {
+  const result = Promise.withResolvers<T>();
   result.promise.catch(() => undefined);
   return result;
 }

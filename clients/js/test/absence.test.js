@@ -5,7 +5,7 @@ import { test } from "node:test";
 import fc from "fast-check";
 import { Identity, memoryStore } from "waystation-client";
 import { fileStore } from "waystation-client/node";
-import { DAY_MS, deferred } from "../dist/time.js";
+import { DAY_MS } from "../dist/time.js";
 import { HIGH_RATE, newDirectory, startNode } from "./support/node.js";
 import { ADMISSION, sign } from "./support/tokens.js";
 import { until } from "./support/until.js";
@@ -97,7 +97,7 @@ test("all devices of a group end with the same members and lines, whenever they 
 test("a handler that stalls holds back only its sender", async (t) => {
   const [node, [identity, alice, carol]] = [await startNode(t), numbers(3).map(() => Identity.generate())];
   await leave(node, identity, [alice, "stalls"], [alice, "waits"], [carol, "passes"]);
-  const [released, handled] = [deferred(), []];
+  const [released, handled] = [Promise.withResolvers(), []];
   async function onMessage(message) {
     if (message.text() === "stalls") await released.promise;
     handled.push(message.text());

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { inspect } from "node:util";
 import { UnsecuredJWT } from "jose";
-import { DAY_MS, deferred } from "../dist/time.js";
+import { DAY_MS } from "../dist/time.js";
 import { fakeClock } from "./support/clock.js";
 import { startNode } from "./support/node.js";
 import { startProxy } from "./support/proxy.js";
@@ -75,7 +75,7 @@ test("a send waits while the function throws, hangs and returns bad tokens, and 
   const node = await startNode(t, ADMISSION);
   const quote = async () => assert.fail(`cannot parse ${await sign()}`);
   const wrap = async () => ({ token: await sign() });
-  const token = inTurn(quote, () => deferred().promise, wrap, forge, () => sign({ seconds: -1 }), sign);
+  const token = inTurn(quote, () => new Promise(() => {}), wrap, forge, () => sign({ seconds: -1 }), sign);
   const states = [];
   const alice = startUser(t, node, { token, answerTimeoutMs: 2000, onState: (state) => states.push(state) });
   const sent = await alice.send(alice.id, "hi");
@@ -121,7 +121,7 @@ test("an open relay gets no renewals", async (t) => {
 test("closing leaves no timer while the function hangs", async (t) => {
   const node = await startDead(t);
   const clock = fakeClock(t);
-  const alice = startUser(t, node, { token: () => deferred().promise });
+  const alice = startUser(t, node, { token: () => new Promise(() => {}) });
   const call = assert.rejects(alice.turnCredentials(), { reason: "closed" });
   await Promise.all([alice.close(), call]);
   assert.equal(clock.countTimers(), 0);

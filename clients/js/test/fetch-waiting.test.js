@@ -1,7 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { fetchWaiting, Identity, memoryStore, seal } from "waystation-client";
-import { deferred } from "../dist/time.js";
 import { startNode } from "./support/node.js";
 import { startDead, startScripted } from "./support/scripted.js";
 import { ADMISSION, sign } from "./support/tokens.js";
@@ -20,7 +19,7 @@ test("a visit passes a silent node, handles all that waits, and leaves the mailb
 
 for (const [behaviour, reason, options] of [
   ["throws", "handler_failed", { onMessage: () => assert.fail("a bug of the application") }],
-  ["hangs", "timeout", { onMessage: () => deferred().promise, timeoutMs: 2000, answerTimeoutMs: 15_000 }],
+  ["hangs", "timeout", { onMessage: () => new Promise(() => {}), timeoutMs: 2000, answerTimeoutMs: 15_000 }],
 ]) {
   test(`a visit whose handler ${behaviour} ends, and leaves the message at the relay`, async (t) => {
     const node = await startNode(t);

@@ -3,7 +3,7 @@ import { randomBytes } from "node:crypto";
 import { test } from "node:test";
 import { Identity, memoryStore } from "waystation-client";
 import { fileStore } from "waystation-client/node";
-import { DAY_MS, deferred } from "../dist/time.js";
+import { DAY_MS } from "../dist/time.js";
 import { CLUSTER, newDirectory, startNode } from "./support/node.js";
 import { startProxy } from "./support/proxy.js";
 import { startScripted, WELCOME } from "./support/scripted.js";
@@ -160,7 +160,7 @@ for (const restarts of [false, true]) {
   test(`a file whose first chunks die behind a balancer arrives${restarts ? " after a restart" : ""}`, async (t) => {
     const [[first, second], identity, file] = [await startPair(t), Identity.generate(), randomBytes(3 * MB)];
     const balancer = await startProxy(t, first, second);
-    const [device, died] = [{ identity: Identity.generate(), store: memoryStore() }, deferred()];
+    const [device, died] = [{ identity: Identity.generate(), store: memoryStore() }, Promise.withResolvers()];
     const alice = startUser(t, balancer, device);
     function onProgress({ sent }) {
       if (sent === 0 || balancer.up.gate) return;

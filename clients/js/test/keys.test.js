@@ -7,7 +7,6 @@ import { ed25519 } from "@noble/curves/ed25519.js";
 import { Identity, memoryStore } from "waystation-client";
 import { signer, verifier } from "../dist/primitives.js";
 import { timeSlice } from "../dist/slices.js";
-import { deferred } from "../dist/time.js";
 import { fakeClock } from "./support/clock.js";
 import { HIGH_RATE, startNode } from "./support/node.js";
 import { startDead } from "./support/scripted.js";
@@ -106,7 +105,7 @@ test("steps take their turns in order, also without MessageChannel", async (t) =
 
 test("a message to a group is saved before its keys are known, so the next client can send it", async (t) => {
   const [node, identity, store] = [await startNode(t), Identity.generate(), memoryStore()];
-  const [bob, stuck] = [startUser(t, node), deferred()];
+  const [bob, stuck] = [startUser(t, node), Promise.withResolvers()];
   const first = startUser(t, await startDead(t), { identity: Identity.importSecret(identity.exportSecret()), store });
   t.mock.method(first.identity, "meet", () => stuck.promise);
   await new Promise((onProgress) => first.sendToMany([NO_KEY, bob.id], "hello", { onProgress }));

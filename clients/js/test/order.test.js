@@ -5,7 +5,6 @@ import { test } from "node:test";
 import { Identity } from "waystation-client";
 import { fileStore } from "waystation-client/node";
 import { ReorderBuffer } from "../dist/inbox/reorder.js";
-import { deferred } from "../dist/time.js";
 import { fakeClock } from "./support/clock.js";
 import { newDirectory, startNode } from "./support/node.js";
 import { freePort } from "./support/ports.js";
@@ -24,7 +23,7 @@ async function startRegions(t) {
     RELAY_FEDERATION_PEERS: lines[1 - index].url.replace("ws", "https"),
   }))));
   function stall() {
-    const { promise, resolve } = deferred();
+    const { promise, resolve } = Promise.withResolvers();
     for (const { up, down } of lines) up.gate = down.gate = promise;
     return resolve;
   }

@@ -5,7 +5,7 @@ import { test } from "node:test";
 import { Identity, memoryStore, WaystationError } from "waystation-client";
 import { Push } from "../dist/push/push.js";
 import { Records } from "../dist/stores/records.js";
-import { DAY_MS, deferred } from "../dist/time.js";
+import { DAY_MS } from "../dist/time.js";
 import { fakeClock } from "./support/clock.js";
 
 const SUBSCRIPTION = { endpoint: "https://push.invalid/1", keys: { p256dh: "key", auth: "secret" } };
@@ -35,7 +35,7 @@ test("a browser that never answers fails the call after a minute", async (t) => 
   const clock = fakeClock(t);
   const { push, connect } = startPush();
   connect();
-  const call = push.subscribe({ pushManager: { getSubscription: () => deferred().promise } });
+  const call = push.subscribe({ pushManager: { getSubscription: () => new Promise(() => {}) } });
   await Promise.all([assert.rejects(call, { reason: "push_failed" }), clock.tickAsync(60_000)]);
 });
 

@@ -2,7 +2,6 @@ import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { test } from "node:test";
 import { Identity, memoryStore, seal } from "waystation-client";
-import { deferred } from "../dist/time.js";
 import { startNode } from "./support/node.js";
 import { startProxy } from "./support/proxy.js";
 import { startDead } from "./support/scripted.js";
@@ -33,7 +32,7 @@ test("a handler that throws is retried, and holds up only that sender", async (t
 test("a slow handler gets its message once across a reconnect, and close flushes its acknowledgment", async (t) => {
   const node = await startNode(t);
   const proxy = await startProxy(t, node);
-  const done = deferred();
+  const done = Promise.withResolvers();
   const onMessage = t.mock.fn(() => done.promise);
   const bob = startUser(t, proxy, { onMessage });
   await startUser(t, node).send(bob.id, "slow");
@@ -85,7 +84,7 @@ test("a blob that cannot be opened is handed over or reported, and leaves the ma
 
 test("a full inbox leaves messages at the relay, and fetches them in order when it has room", async (t) => {
   const node = await startNode(t);
-  const [alice, done, handled] = [startUser(t, node), deferred(), []];
+  const [alice, done, handled] = [startUser(t, node), Promise.withResolvers(), []];
   const onMessage = (message) => done.promise.then(() => handled.push(message.text()));
   const bob = startUser(t, node, { onMessage, maxInboxBytes: 6000 });
   await Promise.all(numbers(9).map((text) => alice.send(bob.id, text)));

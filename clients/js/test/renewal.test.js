@@ -6,7 +6,7 @@ import { UnsecuredJWT } from "jose";
 import { Renewal } from "../dist/admission/renewal.js";
 import { Tokens } from "../dist/admission/tokens.js";
 import { RelayClock } from "../dist/relay/clock.js";
-import { DAY_MS, deferred } from "../dist/time.js";
+import { DAY_MS } from "../dist/time.js";
 import { fakeClock } from "./support/clock.js";
 import { inTurn } from "./support/tokens.js";
 
@@ -48,7 +48,7 @@ test("a tab whose timers run once a minute renews in time, although two attempts
 
 for (const [behaviour, source, reasons] of [
   ["throws", fail, ["token_failed"]],
-  ["hangs", () => deferred().promise, ["token_failed"]],
+  ["hangs", () => new Promise(() => {}), ["token_failed"]],
   ["returns an error page", () => "<h1>Bad Gateway</h1>", ["token_malformed"]],
   ["returns the same token", () => expiringAt(HOUR_MS), []],
   ["returns an expired token", lasting(-1000), []],
@@ -69,7 +69,7 @@ test("tokens that expire at once are renewed no more than once a second", async 
 });
 
 test("a token that comes after its connection has ended serves the next one, and no timer is left", async (t) => {
-  const late = deferred();
+  const late = Promise.withResolvers();
   const { clock, sent, calls, renewal, tokens } = await startRenewal(t, inTurn(lasting(4000), () => late.promise));
   await clock.tickAsync(4000);
   renewal.stop();

@@ -9,7 +9,6 @@ import { Handled } from "../dist/inbox/handled.js";
 import { Runs } from "../dist/inbox/runs.js";
 import { Confirmations } from "../dist/outbox/confirmations.js";
 import { Records } from "../dist/stores/records.js";
-import { deferred } from "../dist/time.js";
 import { fakeClock } from "./support/clock.js";
 import { HIGH_RATE, startNode } from "./support/node.js";
 import { startDead } from "./support/scripted.js";
@@ -24,7 +23,7 @@ const textsOf = (user) => user.messages.map((message) => message.text());
 
 /** Returns a store that lists the keys of its writes, and finishes them only once it is opened. */
 function gatedStore() {
-  const [memory, gate, begun, puts] = [memoryStore(), deferred(), deferred(), []];
+  const [memory, gate, begun, puts] = [memoryStore(), Promise.withResolvers(), Promise.withResolvers(), []];
   async function put(key, value) {
     puts.push(key);
     begun.resolve();
@@ -97,7 +96,7 @@ test("the duplicate of a handled message is not acknowledged before the record e
 
 test("close records and acknowledges the run that it cuts short", async (t) => {
   const [{ node, identity }, store] = [await leaveBacklog(t, 20), shared(memoryStore())];
-  const [closed, handled] = [deferred(), []];
+  const [closed, handled] = [Promise.withResolvers(), []];
   fakeClock(t, Date.now());
   const onMessage = (message) => void (handled.push(message.text()) === 5 && closed.resolve(first.close()));
   const first = startUser(t, node, { identity, store, onMessage });
@@ -132,7 +131,8 @@ test("acknowledgments share system calls, and have left when the client has caug
 });
 
 test("a run ends in time although a handler is running, whose sender alone stays locked", async (t) => {
-  const [clock, store, began, done] = [fakeClock(t), shared(memoryStore()), deferred(), deferred()];
+  const [clock, store] = [fakeClock(t), shared(memoryStore())];
+  const [began, done] = [Promise.withResolvers(), Promise.withResolvers()];
   const [tab, other] = [startTab(store), startTab(store)];
   const [quick, slow] = [messageOf("alice"), messageOf("carol")];
   await tab.take(quick);
@@ -222,7 +222,7 @@ test("confirmed sends leave the store in runs while many answers are due, and ot
 });
 
 test("a send that is saved early does not overtake the one before it", async (t) => {
-  const [node, slow, memory] = [await startNode(t), deferred(), memoryStore()];
+  const [node, slow, memory] = [await startNode(t), Promise.withResolvers(), memoryStore()];
   let puts = 0;
   const put = (key, value) => memory.put(key, value).then(() => puts++ === 0 && slow.promise);
   const [alice, bob] = [startUser(t, node, { store: { ...memory, put } }), startUser(t, node)];

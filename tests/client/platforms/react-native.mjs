@@ -1,4 +1,5 @@
-// Node with React Native's own URL and AbortController, and at first without the globals that need a polyfill there.
+// Node with React Native's own URL and the AbortController of its older releases, whose signals keep no reason.
+// At first it also lacks the globals that need a polyfill there.
 
 import assert from "node:assert/strict";
 import { readFileSync, writeFileSync } from "node:fs";
@@ -16,6 +17,7 @@ for (const name of ["URL", "URLSearchParams"]) {
 }
 const [url, token] = process.argv.slice(2);
 const { crypto, TextDecoder } = globalThis;
+const { withResolvers } = Promise;
 const { AbortController, AbortSignal } = polyfills;
 const { URL, URLSearchParams } = await import("./URL.mjs");
 
@@ -31,4 +33,7 @@ delete globalThis.crypto;
 delete globalThis.TextDecoder;
 await assert.rejects(exchange(url, token), { reason: "platform", message: /TextDecoder and crypto.getRandomValues/ });
 Object.assign(globalThis, { crypto, TextDecoder });
+delete Promise.withResolvers;
+await assert.rejects(exchange(url, token), { reason: "platform", message: /Promise.withResolvers/ });
+Object.assign(Promise, { withResolvers });
 console.log(await exchange(url, token));

@@ -6,7 +6,7 @@ import { readdirSync, readFileSync } from "node:fs";
 import { readFile } from "node:fs/promises";
 import { createServer } from "node:http";
 import { json } from "node:stream/consumers";
-import { deferred, within } from "../../dist/time.js";
+import { within } from "../../dist/time.js";
 import { newDirectory } from "../../test/support/node.js";
 
 const LIBRARY = new URL("../..", import.meta.url);
@@ -16,7 +16,7 @@ const PATIENCE_MS = 300_000;
 
 /** @param {string} relay @returns {Promise<Record<"plain" | "stored", Record<string, number>>>} */
 export async function inChromium(relay) {
-  const result = deferred();
+  const result = Promise.withResolvers();
   const site = createServer(async (request, response) => {
     const { pathname } = new URL(request.url, "http://site");
     if (pathname === "/cpu") return response.end(String(cpuMsOf(browser.pid)));

@@ -7,7 +7,7 @@
 
 import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
-import { fileURLToPath } from "node:url";
+import { join } from "node:path";
 import { promisify } from "node:util";
 import { newDirectory, startNode } from "../../test/support/node.js";
 import { until } from "../../test/support/until.js";
@@ -38,7 +38,7 @@ async function startNats() {
 
 /** @param {string[]} line @returns {Promise<Record<string, number>>} */
 async function inNode(...line) {
-  const script = fileURLToPath(new URL("in-node.js", import.meta.url));
+  const script = join(import.meta.dirname, "in-node.js");
   return JSON.parse((await promisify(execFile)(process.execPath, [script, ...line])).stdout);
 }
 

@@ -8,7 +8,7 @@ import { type Checked, type Outbox, parseTerms } from "../outbox/outbox.js";
 import type { Terms } from "../outbox/transfer.js";
 import { lacksRoom } from "../relay/room.js";
 import type { Records } from "../stores/records.js";
-import { deferred, type Deferred, within } from "../time.js";
+import { within } from "../time.js";
 import type { Attachment, AttachmentOptions, AttachmentSource, CopyOutcome } from "../types.js";
 import type { DownloadOptions, SentAttachment, UnfinishedUpload } from "../types.js";
 import type { Channel } from "./channel.js";
@@ -39,7 +39,7 @@ export interface Downloads {
   /** The error with which one has failed for good. */
   loss?: WaystationError;
   /** Resolves when one keeps waiting for a store. */
-  stuck: Deferred<WaystationError>;
+  stuck: PromiseWithResolvers<WaystationError>;
 }
 
 export class Attachments {
@@ -60,7 +60,7 @@ export class Attachments {
     const { resumeKey, wake } = options;
     const terms = parseTerms({ ...options, wake: typeof wake === "function" || wake });
     const listed = this.outbox.checkRecipients(to);
-    const [task, done] = [this.#start(options), deferred<void>()];
+    const [task, done] = [this.#start(options), Promise.withResolvers<void>()];
     try {
       const source = new Source(file, options.size, task);
       task.endAt(terms.deadline, "timeout");
@@ -110,7 +110,7 @@ export class Attachments {
 
   /** Follows the file's downloads that begin from now on, also those through its handle. */
   watch({ handle }: Attachment): Downloads {
-    const downloads: Downloads = { stuck: deferred() };
+    const downloads: Downloads = { stuck: Promise.withResolvers() };
     this.#watched.set(handle, downloads);
     return downloads;
   }

@@ -3,7 +3,7 @@
 import { relayError, type Report, WaystationError } from "../errors.js";
 import { isTemporary } from "../relay/protocol.js";
 import type { Records } from "../stores/records.js";
-import { backoff, deferred, type Deferred } from "../time.js";
+import { backoff, deferred } from "../time.js";
 import type { Channel } from "./channel.js";
 import { Task } from "./task.js";
 
@@ -16,13 +16,13 @@ type Payload = { type: string; attachment_id: string; owner_id?: string; recipie
 interface Pending {
   payload: Payload;
   failures: number;
-  confirmed: Deferred<void>;
+  confirmed: PromiseWithResolvers<void>;
 }
 
 export class Releases {
   readonly #pending = new Map<string, Pending>();
   readonly #task = new Task();
-  #added = deferred<void>();
+  #added = Promise.withResolvers<void>();
   #running?: Promise<void>;
 
   constructor(private readonly channel: Channel, private readonly records: Records, private readonly report: Report) {}
@@ -73,7 +73,7 @@ export class Releases {
   async #run(): Promise<void> {
     while (this.#pending.size > 0) {
       const [key, pending] = [...this.#pending].reduce((a, b) => (b[1].failures < a[1].failures ? b : a));
-      this.#added = deferred();
+      this.#added = Promise.withResolvers();
       // If no node will talk to this client now, one may after an upgrade.
       const { session, answer } = (await this.channel.attempt(pending, this.#task).catch(() => undefined)) ?? {};
       const refusal = answer?.type === "refusal" ? answer : undefined;

@@ -4,7 +4,6 @@
  */
 
 import type { Records } from "../stores/records.js";
-import { deferred } from "../time.js";
 import type { Handled, Origin } from "./handled.js";
 
 interface Claim {
@@ -65,7 +64,7 @@ export class Claims {
   }
 
   #lock(sender: string): Claim {
-    const { promise, resolve: unlock } = deferred<void>();
+    const { promise, resolve: unlock } = Promise.withResolvers<void>();
     const claim = { locked: this.records.lock(sender, promise), unlock, reads: new Map(), isReady: false, users: 0 };
     claim.locked.catch(() => this.#claims.delete(sender));
     this.#claims.set(sender, claim);

@@ -7,7 +7,7 @@
 
 import { type Report, WaystationError } from "../errors.js";
 import { timeSlice } from "../slices.js";
-import { backoff, deferred, type Timer } from "../time.js";
+import { backoff, type Timer } from "../time.js";
 
 const LONGEST_BACKOFF_MS = 60_000;
 /** Outside its handler, a job waits only for locks, stores and ciphers. They may be slow, but not for this long. */
@@ -37,7 +37,7 @@ export class Dispatcher {
   #turnEndsAt = 0;
   /** Fires no later than the turn ends. Quick jobs share it, because a timer for each step costs more than they do. */
   #stall?: { timer: Timer; firesAt: number };
-  #progress = deferred<void>();
+  #progress = Promise.withResolvers<void>();
   #count = 0;
   #isStopped = false;
 
@@ -146,7 +146,7 @@ export class Dispatcher {
     }
     this.#endTurn(lane);
     this.#progress.resolve();
-    this.#progress = deferred();
+    this.#progress = Promise.withResolvers();
   }
 
   #endTurn(lane: Lane): void {

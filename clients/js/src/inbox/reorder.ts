@@ -8,7 +8,7 @@
 
 import { Lru } from "../lru.js";
 import { countEarlier } from "../numbering.js";
-import { deferred, type Timer } from "../time.js";
+import { type Timer } from "../time.js";
 import { type Handled, MAX_STREAMS, type Origin } from "./handled.js";
 
 /** A node that is silent for this long is waiting for another region. */
@@ -34,7 +34,7 @@ export class ReorderBuffer {
   #places = 0;
   #pause?: { timer: Timer; endsBy: number };
   #timeout?: Timer;
-  #progress = deferred<void>();
+  #progress = Promise.withResolvers<void>();
   #isSearching = false;
 
   constructor(
@@ -106,7 +106,7 @@ export class ReorderBuffer {
     for (const entry of released.sort((a, b) => a.place - b.place)) entry.dispatch();
     if (this.#held.size === 0) clearTimeout(this.#timeout);
     this.#progress.resolve();
-    this.#progress = deferred();
+    this.#progress = Promise.withResolvers();
   }
 
   /** Returns whether the message may be dispatched, and if so counts it as dispatched. */

@@ -9,7 +9,7 @@ import type { Identity } from "../identity.js";
 import { messageId } from "../numbering.js";
 import { timeSlice } from "../slices.js";
 import type { Records } from "../stores/records.js";
-import { DAY_MS, deferred, type Deferred, type Timer } from "../time.js";
+import { DAY_MS, deferred, type Timer } from "../time.js";
 import type { Cipher, CopyOutcome, Options, PendingSend, SendOptions, Sent } from "../types.js";
 import type { Confirmations } from "./confirmations.js";
 import { type Address, save, type SavedSend } from "./saved.js";
@@ -37,9 +37,9 @@ export interface SendContext {
 interface Copy {
   id: string;
   transfer: Transfer;
-  result: Deferred<Sent>;
+  result: PromiseWithResolvers<Sent>;
   /** Resolves as soon as the copy is stored, has failed, or waits for room. */
-  outcome: Deferred<CopyOutcome>;
+  outcome: PromiseWithResolvers<CopyOutcome>;
 }
 
 export class Send implements Outgoing {
@@ -158,7 +158,7 @@ export class Send implements Outgoing {
       stored: (url) => void this.#stored(copy, url),
       failed: (error) => this.#fail(copy, error),
     });
-    const copy: Copy = { id: messageId(position), transfer, result: deferred(), outcome: deferred() };
+    const copy: Copy = { id: messageId(position), transfer, result: deferred(), outcome: Promise.withResolvers() };
     this.#copies.add(copy);
     this.transfers.add(transfer);
     this.context.scheduler.append(transfer);

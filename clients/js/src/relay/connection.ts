@@ -2,7 +2,7 @@
 
 import { redact } from "../admission/jwt.js";
 import { relayError, WaystationError } from "../errors.js";
-import { deferred, type Deferred, type Timer } from "../time.js";
+import { type Timer } from "../time.js";
 import type { CaughtUp } from "../types.js";
 import { Intake } from "./intake.js";
 import type { Parts } from "./parts.js";
@@ -55,7 +55,7 @@ export class Connection {
   #hasCarriedChunk = false;
   #largestBytes = NEGLIGIBLE_BYTES;
   #bytesRead = 0;
-  #caughtUp?: Deferred<CaughtUp>;
+  #caughtUp?: PromiseWithResolvers<CaughtUp>;
   #lastCatchUp = Promise.resolve<CaughtUp>({ complete: false });
 
   constructor(
@@ -102,7 +102,7 @@ export class Connection {
   /** Resolves when the node has delivered all that the relay has stored so far. Calls run one at a time. */
   catchUp(): Promise<CaughtUp> {
     return (this.#lastCatchUp = this.#lastCatchUp.then(async () => {
-      const { promise } = (this.#caughtUp = deferred());
+      const { promise } = (this.#caughtUp = Promise.withResolvers());
       const answer = await this.ask({ type: "CatchUp" });
       if (answer?.type === "success") return promise;
       return { complete: false, reason: answer ? relayError(answer.reason).reason : "disconnected" };

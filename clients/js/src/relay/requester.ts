@@ -1,7 +1,7 @@
 /** Repeats a request that is not a blob, across reconnects and temporary refusals, until its time is up. */
 
 import { relayError, WaystationError } from "../errors.js";
-import { backoff, deferred, pause, within } from "../time.js";
+import { backoff, pause, within } from "../time.js";
 import type { Connection } from "./connection.js";
 import type { Answer } from "./protocol.js";
 
@@ -13,7 +13,7 @@ export type Attempt = (connection: Connection) => Promise<Answer | undefined>;
 
 export class Requester {
   #connection?: Connection;
-  #connected = deferred<void>();
+  #connected = Promise.withResolvers<void>();
   #obstacle?: WaystationError;
 
   constructor(private readonly closed: AbortSignal) {}
@@ -21,7 +21,7 @@ export class Requester {
   resume(connection: Connection): void {
     this.#connection = connection;
     this.#connected.resolve();
-    this.#connected = deferred();
+    this.#connected = Promise.withResolvers();
   }
 
   pause(error: WaystationError): void {

@@ -1,4 +1,4 @@
-/** The WebSocket of the platform. Node uses the package `ws`: version 20 has no other, and later ones cannot be cut. */
+/** The WebSocket of the platform. Node uses the package `ws`, because its own class cannot be cut or paused. */
 
 import type { Socket as TcpSocket } from "node:net";
 import { isMultiaddr } from "../arguments.js";
