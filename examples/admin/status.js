@@ -2,12 +2,12 @@
 //
 // usage: [TOKEN=…] status.js [HOST:PORT]
 
-import { fileURLToPath } from 'node:url'
+import { join } from 'node:path'
 import { promisify } from 'node:util'
 import grpc from '@grpc/grpc-js'
 import { loadSync } from '@grpc/proto-loader'
 
-const proto = fileURLToPath(new URL('../../proto/waystation/admin/v1/admin.proto', import.meta.url))
+const proto = join(import.meta.dirname, '../../proto/waystation/admin/v1/admin.proto')
 const service = loadSync(proto, { defaults: true })['waystation.admin.v1.Admin']
 const Admin = grpc.makeClientConstructor(/** @type {grpc.ServiceDefinition} */ (service), 'Admin')
 // A port with TLS needs grpc.credentials.createSsl(ca, key, certificate) instead.

@@ -68,7 +68,7 @@ class Device {
     // A handler that throws is retried, and would hold up this sender for ever.
     if (!isName(message.header?.name)) return console.warn('Dropped a malformed message of', from)
     const { name, isBrief } = message.header
-    const document = [...this.documents].find((one) => one.doc.guid === name && one.takes(from))
+    const document = this.documents.values().find((one) => one.doc.guid === name && one.takes(from))
     if (document) await document.receive(from, message)
     else if (!isBrief) await this.#hold(name, from, data)
   }
@@ -83,7 +83,7 @@ class Device {
     const key = `${this.prefix}.held.${hex(name)}.${from}.${Date.now()}-${Math.random().toString(36).slice(2, 10)}`
     await this.store.put(key, data)
     this.#held.set(key, data.length + 1000)
-    let bytes = [...this.#held.values()].reduce((sum, size) => sum + size)
+    let bytes = this.#held.values().reduce((sum, size) => sum + size)
     for (const [oldest, size] of this.#held) {
       if (bytes <= MAX_HELD_BYTES) break
       await this.#drop(oldest)
@@ -167,7 +167,7 @@ class Sharing {
    */
   constructor (device, doc, others, save) {
     for (const other of device.documents) {
-      const isSame = other.#others.size === others.size && [...others].every((id) => other.#others.has(id))
+      const isSame = other.#others.symmetricDifference(others).size === 0
       if (other.doc.guid === doc.guid && !isSame) throw new Error(`${doc.guid} is shared with other members already`)
     }
     this.doc = doc
@@ -260,7 +260,7 @@ class Sharing {
       const isCurrent = progress.digest === digest && id in progress.sent && !progress.behind.includes(id)
       if (!isCurrent && own.size > 0) this.#behind.add(id)
       // This device has lost edits, or was restored from an older copy.
-      if ([...sent].some(([author, clock]) => clock > (own.get(author) ?? 0))) this.#askedAt = 0
+      if (sent.entries().some(([author, clock]) => clock > (own.get(author) ?? 0))) this.#askedAt = 0
     }
   }
 
@@ -353,8 +353,8 @@ class Sharing {
       } else this.#paused.delete(id)
       this.#schedule()
     }
-    let onProgress = () => {}
-    const isSaved = new Promise((resolve) => (onProgress = () => resolve(true)))
+    const { promise: isSaved, resolve } = Promise.withResolvers()
+    const onProgress = () => resolve(true)
     const options = { wake: false, onProgress, lifetimeMs: header.isBrief ? QUESTION_LIFETIME_MS : undefined }
     const answered = this.client.sendToMany(ids, encode(header, update), options).then((copies) => {
       for (const copy of copies) {
@@ -411,7 +411,7 @@ function isName (name) {
 
 /** @param {string} text */
 function hex (text) {
-  return Array.from(new TextEncoder().encode(text), (byte) => byte.toString(16).padStart(2, '0')).join('')
+  return new TextEncoder().encode(text).toHex()
 }
 
 /** @param {Y.Doc} doc */

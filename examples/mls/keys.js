@@ -5,7 +5,6 @@ import { defaultClientConfig } from 'ts-mls/clientConfig.js'
 import { addHistoricalReceiverData } from 'ts-mls/clientState.js'
 import { decryptSenderData } from 'ts-mls/privateMessage.js'
 import { decodeRatchetTree, encodeRatchetTree } from 'ts-mls/ratchetTree.js'
-import { base64ToBytes } from 'ts-mls/util/byteArray.js'
 import { forJoining } from './tree.js'
 
 /** @typedef {mls.ClientState} Group */
@@ -25,9 +24,9 @@ const bytes = (/** @type {string} */ text) => new TextEncoder().encode(text)
 const text = (/** @type {Uint8Array} */ bytes) => new TextDecoder().decode(bytes)
 
 /** @param {mls.MlsMessageContent} message */
-export const encode = (message) => mls.bytesToBase64(mls.encodeMlsMessage({ ...message, version: 'mls10' }))
+export const encode = (message) => mls.encodeMlsMessage({ ...message, version: 'mls10' }).toBase64()
 /** @param {string} [message] */
-export const decode = (message = '') => mls.decodeMlsMessage(base64ToBytes(message), 0)?.[0]
+export const decode = (message = '') => mls.decodeMlsMessage(Uint8Array.fromBase64(message), 0)?.[0]
 
 /** A credential names a device by the id of its mailbox. @param {mls.Credential} credential */
 const idOf = (credential) => (credential.credentialType === 'basic' ? text(credential.identity) : '')
@@ -39,7 +38,7 @@ export const leaves = ({ ratchetTree }) => ratchetTree.filter((_, at) => at % 2 
 /** @param {IsListed} isListed @returns {mls.ClientConfig} */
 const checking = (isListed) => ({
   ...config,
-  authService: { validateCredential: async (credential, key) => isListed(idOf(credential), mls.bytesToBase64(key)) }
+  authService: { validateCredential: async (credential, key) => isListed(idOf(credential), key.toBase64()) }
 })
 
 /** @param {string} id @param {{ signKey: Uint8Array, publicKey: Uint8Array }} signer */
@@ -58,7 +57,7 @@ export function found ({ publicPackage, privatePackage }) {
  * @param {Package} own @param {{ welcome?: string, tree?: string }} entry @param {IsListed} isListed
  */
 export async function join (former, { publicPackage, privatePackage }, { welcome, tree = '' }, isListed) {
-  const [message, ratchetTree] = [decode(welcome), decodeRatchetTree(base64ToBytes(tree), 0)?.[0]]
+  const [message, ratchetTree] = [decode(welcome), decodeRatchetTree(Uint8Array.fromBase64(tree), 0)?.[0]]
   if (message?.wireformat !== 'mls_welcome' || !ratchetTree) throw new Error('it is no welcome')
   const group = await mls.joinGroup(message.welcome, publicPackage, privatePackage, mls.emptyPskIndex, suite,
     forJoining(ratchetTree), undefined, checking(isListed))
@@ -84,7 +83,7 @@ export async function commit (group, extraProposals, isListed) {
   const { newState, commit, welcome } = await mls.createCommit(context, { extraProposals, wireAsPublicMessage: true })
   const invitation = welcome && {
     welcome: encode({ wireformat: 'mls_welcome', welcome }),
-    tree: mls.bytesToBase64(encodeRatchetTree(newState.ratchetTree))
+    tree: encodeRatchetTree(newState.ratchetTree).toBase64()
   }
   return { group: newState, entry: { message: encode(commit), ...invitation } }
 }

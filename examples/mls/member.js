@@ -1,6 +1,5 @@
 // One device in an MLS group. Lines travel through the relay's mailboxes, and all else through the log of server.js.
 
-import { bytesToBase64 } from 'ts-mls'
 import { connect } from 'waystation-client'
 import * as keys from './keys.js'
 import { stateIn } from './state.js'
@@ -91,7 +90,7 @@ export function openMember (options, { url, headers }, onLine) {
     const keyPackage = await keys.newPackage(me, signer)
     const message = keys.encode({ wireformat: 'mls_key_package', keyPackage: keyPackage.publicPackage })
     const founded = position === 0 && { group: await keys.found(await keys.newPackage(me, signer)) }
-    return { entry: { message, signatureKey: bytesToBase64(signer.publicKey) }, changes: { keyPackage, ...founded } }
+    return { entry: { message, signatureKey: signer.publicKey.toBase64() }, changes: { keyPackage, ...founded } }
   }
 
   /**

@@ -1,7 +1,6 @@
 // All that a device knows of its group is one record in its store, so each change is atomic and replaces the old keys.
 
-import { bytesToBase64, decodeGroupState, encodeGroupState } from 'ts-mls'
-import { base64ToBytes } from 'ts-mls/util/byteArray.js'
+import { decodeGroupState, encodeGroupState } from 'ts-mls'
 import { config, suite } from './keys.js'
 
 /**
@@ -16,15 +15,15 @@ import { config, suite } from './keys.js'
 
 /** @param {State} state */
 const stringify = (state) => JSON.stringify(state, (key, value) => {
-  if (key === 'group' && value) return bytesToBase64(encodeGroupState(value))
-  if (value instanceof Uint8Array) return { bytes: bytesToBase64(value) }
+  if (key === 'group' && value) return encodeGroupState(value).toBase64()
+  if (value instanceof Uint8Array) return { bytes: value.toBase64() }
   return typeof value === 'bigint' ? { bigint: `${value}` } : value
 })
 
 /** @param {string} json @returns {State} */
 const parse = (json) => JSON.parse(json, (key, value) => {
-  if (key === 'group') return { ...decodeGroupState(base64ToBytes(value), 0)?.[0], clientConfig: config }
-  if (value?.bytes !== undefined) return base64ToBytes(value.bytes)
+  if (key === 'group') return { ...decodeGroupState(Uint8Array.fromBase64(value), 0)?.[0], clientConfig: config }
+  if (value?.bytes !== undefined) return Uint8Array.fromBase64(value.bytes)
   return value?.bigint !== undefined ? BigInt(value.bigint) : value
 })
 

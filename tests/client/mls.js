@@ -80,10 +80,10 @@ export function start(name, relay, url) {
     joinAltered: (unmergedLeaves) =>
       inTurn(async ({ keyPackage }) => {
         const entry = (await readLog()).find(({ added }) => added === identity.id);
-        const [tree] = decodeRatchetTree(Uint8Array.from(atob(entry?.tree ?? ""), (it) => it.charCodeAt(0)), 0) ?? [];
+        const [tree] = decodeRatchetTree(Uint8Array.fromBase64(entry?.tree ?? ""), 0) ?? [];
         if (!tree || !keyPackage) throw new Error(`no welcome waits for ${name}`);
         for (const node of tree) if (node?.nodeType === "parent") node.parent.unmergedLeaves = unmergedLeaves;
-        const altered = btoa(String.fromCharCode(...encodeRatchetTree(tree)));
+        const altered = encodeRatchetTree(tree).toBase64();
         await keys.join(undefined, keyPackage, { ...entry, tree: altered }, () => true);
       }),
 

@@ -4,12 +4,11 @@ import { execFile, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdtemp, readFile, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
-import { fileURLToPath } from 'node:url'
 import { promisify } from 'node:util'
 import { inTime, until } from './until.js'
 
 const VERSION = '0.40.1'
-const CONDA = fileURLToPath(new URL('../../scripts/tools/conda.sh', import.meta.url))
+const CONDA = join(import.meta.dirname, '../../scripts/tools/conda.sh')
 
 // These switch off bootstrap peers, mDNS, port mapping, AutoTLS, the download of settings, and announcements.
 const PROFILES = 'test,autoconf-off,announce-off'

@@ -90,7 +90,7 @@ export async function settle(copy: string, isStored: boolean, entry = waitingFor
 }
 
 function waitingFor(copy: string): Entry | undefined {
-  return [...entries.values()].find(({ copies }) => copies?.includes(copy));
+  return entries.values().find(({ copies }) => copies?.includes(copy));
 }
 
 /** Reads the history, and follows its changes. */

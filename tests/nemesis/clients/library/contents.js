@@ -17,5 +17,5 @@ export function contents(number, bytes) {
 export async function describe(data) {
   const number = new DataView(data.buffer, data.byteOffset).getUint32(0);
   const digest = new Uint8Array(await crypto.subtle.digest("SHA-256", data));
-  return { number, bytes: data.length, digest: btoa(String.fromCharCode(...digest)) };
+  return { number, bytes: data.length, digest: digest.toBase64() };
 }
