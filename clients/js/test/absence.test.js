@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { Identity, memoryStore } from "waystation-client";
 import { fileStore } from "waystation-client/node";
 import { DAY_MS } from "../dist/time.js";
@@ -91,7 +91,7 @@ test("all devices of a group end with the same members and lines, whenever they 
   const action = fc.constantFrom("join", "addDevice", "remove", "writeAsRemoved", "goAway", "write", "write", "write");
   const steps = fc.array(fc.tuple(action, fc.noBias(fc.nat(1000))), { minLength: 25, maxLength: 40 });
   const options = { seed: Number(process.env.SEED ?? 1), numRuns: 6, endOnFailure: true };
-  await fc.assert(fc.asyncProperty(steps, (each) => playGroup(t, nodes, each)), options);
+  await fc.assert(fc.property(steps, (each) => playGroup(t, nodes, each)), options);
 });
 
 test("a handler that stalls holds back only its sender", async (t) => {

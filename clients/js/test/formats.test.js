@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { createHash, randomBytes } from "node:crypto";
 import { test } from "node:test";
 import { inspect } from "node:util";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import sodium from "libsodium-wrappers";
 import { fingerprint, Identity, seal } from "waystation-client";
 import { parseKey, parseUrl } from "../dist/arguments.js";
@@ -94,14 +94,14 @@ test("a member who has the key cannot replace a shared body, and the relay canno
   }
 });
 
-test("a receipt lists at most 256 ids, and nothing else is read from one", () => {
+test("a receipt lists at most 256 ids, and nothing else is read from one", async () => {
   const [ids, sent] = [Array.from({ length: 300 }, (_, number) => `${"ab".repeat(16)}-${number}`), []];
   const receipts = new Receipts((_, data) => sent.push(parseReceipt(data)));
   ids.forEach((id) => receipts.add(alice.id, id));
   receipts.flush();
   assert.deepEqual(sent, [ids.slice(0, 256), ids.slice(256)]);
   assert.equal(parseReceipt(Buffer.from(ids.join(" "))).length, 256);
-  check(fc.uint8Array(), (data) => parseReceipt(data).length === 0);
+  await check(fc.uint8Array(), (data) => parseReceipt(data).length === 0);
 });
 
 test("a blob does not open with any bit changed, cut short, at a third party, or reflected", () => {
@@ -115,10 +115,10 @@ test("a blob does not open with any bit changed, cut short, at a third party, or
   assert.throws(() => openChunk(alice, body), /another sender or recipient/);
 });
 
-test("a chunk opens as it was sealed, exactly if its numbers are in range", () => {
+test("a chunk opens as it was sealed, exactly if its numbers are in range", async () => {
   const size = fc.oneof(fc.nat(30), fc.nat(2 ** 32 - 1));
   const sequences = fc.oneof(fc.maxSafeNat(), fc.constant(2 ** 53));
-  check(sequences, size, size, fc.uint8Array(), (sequence, total, offset, data) => {
+  await check(sequences, size, size, fc.uint8Array(), (sequence, total, offset, data) => {
     const chunk = { from: alice.id, stream: "00".repeat(16), sequence, total, offset, data };
     const open = () => openChunk(bob, data.length % 2 ? sealShared(chunk) : sealChunk(alice, bob.id, chunk));
     if (sequence < 2 ** 53 && total <= 1e8 && offset + data.length <= total) assert.deepEqual(open(), chunk);
@@ -138,15 +138,15 @@ test("a blob resumes behind another one, and parts that do not fit are refused",
   assert.throws(() => add("d", 1024, 2000, 1), /fit/);
 });
 
-test("a frame decodes as it was encoded, and not if its JSON is cut", () => {
-  check(fc.string({ unit: "binary" }), fc.uint8Array(), fc.nat(), (text, data, cut) => {
+test("a frame decodes as it was encoded, and not if its JSON is cut", async () => {
+  await check(fc.string({ unit: "binary" }), fc.uint8Array(), fc.nat(), (text, data, cut) => {
     const frame = encodeFrame({ text }, data);
     assert.deepEqual(decodeFrame(frame), { header: { text }, data });
     assert.throws(() => decodeFrame(frame.subarray(0, cut % (frame.length - data.length))));
   });
 });
 
-test("any JSON from a node parses into usable values", () => {
+test("any JSON from a node parses into usable values", async () => {
   const any = fc.oneof(fc.jsonValue(), fc.integer());
   const payload = fc.record({
     type: fc.constantFrom("HandshakeAck", "Acknowledgment", "EncryptedUpdate", "BlobPart", "CaughtUp", "Pong", "Novel"),
@@ -154,7 +154,7 @@ test("any JSON from a node parses into usable values", () => {
     limits: fc.oneof(any, fc.record({ blob_bytes: any, messages_per_minute: any, idle_timeout_ms: any })),
     ...Object.fromEntries(["message_id", "features", "reason", "retry_after_ms"].map((name) => [name, any])),
   });
-  check(fc.oneof(any, fc.record({ message_id: any, payload })), (envelope) => {
+  await check(fc.oneof(any, fc.record({ message_id: any, payload })), (envelope) => {
     const { id = "", reason = "", retryAfterMs = 0, limits = {} } = parseIncoming(encodeFrame(envelope));
     assert.deepEqual([typeof id, typeof reason], ["string", "string"]);
     assert.ok(retryAfterMs >= 0 && retryAfterMs <= 300_000);
@@ -162,10 +162,10 @@ test("any JSON from a node parses into usable values", () => {
   });
 });
 
-test("any input becomes a normal URL or key, or an invalid_argument", () => {
+test("any input becomes a normal URL or key, or an invalid_argument", async () => {
   const inputs = fc.oneof(fc.string(), fc.constant(null), fc.webUrl(), fc.mixedCase(fc.constant(` ${alice.id}`)));
   for (const [parse, form] of [[parseUrl, /^wss?:\/\/[^#]+$/], [parseKey, /^[0-9a-f]{64}$/]]) {
-    check(inputs, (input) => {
+    await check(inputs, (input) => {
       let parsed;
       try {
         parsed = parse(input);
@@ -177,9 +177,9 @@ test("any input becomes a normal URL or key, or an invalid_argument", () => {
   }
 });
 
-test("a file is complete exactly when its chunks cover it, however they are cut and ordered", () => {
+test("a file is complete exactly when its chunks cover it, however they are cut and ordered", async () => {
   const file = Uint8Array.from({ length: 12 }, (_, index) => index + 1);
-  check(fc.array(fc.tuple(fc.nat(11), fc.integer({ min: 1, max: 8 })), { size: "medium" }), (cuts) => {
+  await check(fc.array(fc.tuple(fc.nat(11), fc.integer({ min: 1, max: 8 })), { size: "medium" }), (cuts) => {
     const [assembly, missing] = [new Assembly({ total: file.length }), new Set(file)];
     for (const [blobId, [offset, length]] of cuts.entries()) {
       const data = file.subarray(offset, offset + length);
@@ -191,13 +191,13 @@ test("a file is complete exactly when its chunks cover it, however they are cut 
   });
 });
 
-test("a pointer parses as it was written exactly if it is in range, and other bytes give no unusable one", () => {
+test("a pointer parses as it was written exactly if it is in range, and other bytes give no unusable one", async () => {
   const [{ id, key }, text] = [newKeys(), fc.string({ unit: "binary" })];
   const size = fc.oneof(fc.nat(), fc.maxSafeNat(), fc.constantFrom(2 ** 34, 2 ** 34 + 1, 2 ** 63));
   const chunkBytes = fc.constantFrom(0, 1023, 1024, 2 ** 20, 2 ** 20 + 1);
   const fits = ({ size, chunkBytes }) => chunkBytes >= 1024 && chunkBytes <= 2 ** 20 && size <= chunkBytes * 2 ** 24;
   const fields = fc.record({ size, chunkBytes, name: text, type: text, data: fc.uint8Array() });
-  check(fields, fc.nat(), fc.nat(255), (given, place, byte) => {
+  await check(fields, fc.nat(), fc.nat(255), (given, place, byte) => {
     const bytes = encodePointer({ id, key, ...given });
     if (fits(given)) assert.deepEqual(parsePointer(bytes), { id, key, ...given });
     else assert.throws(() => parsePointer(bytes), /out of range/);
@@ -225,7 +225,7 @@ test("libsodium reads an attachment's chunk, which nobody but its owner can chan
   await refuses(0, chunk);
   await refuses(1, await sealFileChunk({ ...newKeys(), key: keys.key }, 1, data));
   await refuses(2, await sealFileChunk(keys, 2, data));
-  await fc.assert(fc.asyncProperty(fc.nat(chunk.length - 1), fc.nat(7), async (at, bit) => {
+  await fc.assert(fc.property(fc.nat(chunk.length - 1), fc.nat(7), async (at, bit) => {
     await refuses(1, chunk.with(at, chunk[at] ^ (1 << bit)));
     await refuses(1, chunk.subarray(0, at));
   }), { seed: 1 });

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { test } from "node:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { Identity, memoryStore } from "waystation-client";
 import { HIGH_RATE, startNode } from "./support/node.js";
 import { startProxy } from "./support/proxy.js";
@@ -118,7 +118,8 @@ test("any mix of groups, sizes, refusals and broken connections keeps each membe
   const limits = { RELAY_MAX_STORAGE_PER_USER: 1_048_576, RELAY_MAX_SENDER_SHARE: 0.2, RELAY_MAX_MESSAGE_SIZE: 32_768 };
   const node = await startNode(t, { ...HIGH_RATE, ...limits });
   const step = fc.tuple(fc.shuffledSubarray([0, 1, 2, 3]), fc.constantFrom(9, 9, 20_000, 60_000), fc.nat(14));
-  await Promise.all(fc.sample(fc.array(step, { minLength: 25 }), { numRuns: 4, seed: 1 }).map(async (steps) => {
+  const samples = await fc.sample(fc.array(step, { minLength: 25 }), { numRuns: 4, seed: 1 });
+  await Promise.all(samples.map(async (steps) => {
     const [proxy, members] = [await startProxy(t, node), numbers(4).map(() => startUser(t, node))];
     const alice = startUser(t, proxy);
     await Promise.all(steps.map(async ([chosen, bytes, chance], number) => {

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { buffer } from "node:stream/consumers";
 import { test } from "node:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { connect, Identity } from "waystation-client";
 import { identityOf, libp2pTransport, mailboxOf, peerIdOf } from "waystation-client/libp2p";
 import { base36 } from "../../../../tests/interop/node_modules/multiformats/dist/src/bases/base36.js";
@@ -59,9 +59,9 @@ test("a key, its peer id in each form, and its mailbox agree with js-libp2p", as
   }
 });
 
-test("messages are read wherever the stream is cut, and an excessive length is refused", () => {
+test("messages are read wherever the stream is cut, and an excessive length is refused", async () => {
   const lengths = fc.array(fc.constantFrom(0, 1, 127, 128, 16_383, 16_384));
-  fc.assert(fc.property(lengths, fc.integer({ min: 1, max: 20_000 }), (sizes, step) => {
+  await fc.assert(fc.property(lengths, fc.integer({ min: 1, max: 20_000 }), (sizes, step) => {
     const messages = sizes.map((size) => randomBytes(size));
     const [bytes, reader, read] = [Buffer.concat(messages.map(withLength)), new MessageReader(), []];
     for (let at = 0; at < bytes.length; at += step) read.push(...reader.read(bytes.subarray(at, at + step)));
