@@ -34,10 +34,12 @@ mkdir -p "$build"
 # Cargo skips the build script of a native library that has a table here, and uses the table as the script's output.
 library=aws_lc_$(sed -n '/^name = "aws-lc-sys"$/{n;s/[^0-9.]//g;y/./_/;p;}' Cargo.lock)
 for target in "${TARGETS[@]}"; do
-    printf '[target.%s]\n%s = { rustc-cfg = ["universal"], include = "" }\n' "$target" "$library"
+    printf '[target.%s]\n%s = { rustc-cfg = ["universal", "aws_lc_has_native_private_seed"], include = "" }\n' "$target" "$library"
 done >"$build/libraries.toml"
 
 export PATH=$tools/bin:$PATH CARGO_TARGET_DIR=$build CARGO_INCREMENTAL=0
+# parking_lot uses two features that this compiler has, but does not count as stable yet.
+export RUSTC_BOOTSTRAP=1 RUSTFLAGS='-Zcrate-attr=feature(cfg_select,ptr_as_ref_unchecked)'
 cargo check --locked --ignore-rust-version -p waystation-client --color never --config "$build/libraries.toml" \
     "${TARGETS[@]/#/--target=}" 2>&1 | tee "$build/log" >&2
 if grep -q '^warning: .* generated [0-9]* warning' "$build/log"; then

@@ -1,5 +1,6 @@
 //! Stock libp2p peers, and the stock relay, for comparison.
 
+#![expect(unreachable_code, reason = "`NetworkBehaviour` derives code for events that cannot occur")]
 #![allow(dead_code, reason = "each benchmark uses its part")]
 
 use std::sync::Arc;

@@ -1,5 +1,7 @@
 //! A stock peer of gossipsub, and messages and RPCs made by hand.
 
+#![expect(unreachable_code, reason = "`NetworkBehaviour` derives code for events that cannot occur")]
+
 use std::collections::{HashSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;

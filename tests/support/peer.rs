@@ -1,5 +1,7 @@
 //! A stock libp2p peer: rust-libp2p's client of circuit relays, and streams of a protocol of its own.
 
+#![expect(unreachable_code, reason = "`NetworkBehaviour` derives code for events that cannot occur")]
+
 use std::collections::HashSet;
 use std::sync::Arc;
 

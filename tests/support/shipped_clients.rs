@@ -174,7 +174,7 @@ impl Running {
     async fn run(mut self) {
         let mut ticks = interval(PERIOD);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        for number in 0.. {
+        for number in 0..u32::MAX {
             self.rest(ticks.tick()).await;
             let id = format!("{}_{number}", self.name);
             let answer = timeout(TIMEOUT, self.ask(&id)).await;

@@ -132,7 +132,7 @@ impl Drop for TcpProxy {
 
 async fn accept(listener: TcpListener, state: watch::Receiver<State>, connections: Arc<Mutex<Connections>>) {
     let mut tasks = JoinSet::new();
-    for number in 0.. {
+    for number in 0..usize::MAX {
         let (client, _) = listener.accept().await.unwrap();
         tasks.spawn(forward(client, number, state.clone(), connections.clone()));
         while tasks.try_join_next().is_some() {}

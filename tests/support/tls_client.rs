@@ -37,11 +37,7 @@ impl TlsClient {
     pub fn new(authority: &str, name: &str) -> Self {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(CertificateDer::pem_slice_iter(authority.as_bytes()).map(Result::unwrap));
-        let mut config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
-            .with_safe_default_protocol_versions()
-            .unwrap()
-            .with_root_certificates(roots)
-            .with_no_client_auth();
+        let mut config = trusting(roots);
         // Each handshake shows the certificate that the server has then.
         config.resumption = rustls::client::Resumption::disabled();
         Self { config, name: name.to_owned().try_into().unwrap(), is_slow: false }
@@ -105,4 +101,10 @@ impl TlsClient {
         });
         Tunnel { address, _task: AbortOnDropHandle::new(task) }
     }
+}
+
+/// The settings of a client without a certificate of its own.
+pub fn trusting(roots: RootCertStore) -> ClientConfig {
+    let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
+    builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots).with_no_client_auth()
 }

@@ -15,15 +15,13 @@ runs:
         scripts/prepare.sh
         # With this folder, .ci/run builds in the clone.
         mkdir -p target/debug
-    # Every job compiles our crates anew, so the programs in `deps`, which are large, are not kept. The last path has
-    # the build of the last release, which changes only when the version in Cargo.toml does.
+    # Every job compiles our crates anew, so their builds, which are large, are not kept. The last path has the
+    # build of the last release, which changes only when the version in Cargo.toml does.
     - uses: actions/cache@v5
       with:
         path: |
-          target/debug/.fingerprint
-          target/debug/build
-          target/debug/deps/lib*
-          !target/debug/deps/libwaystation*
+          target/debug/build/*
+          !target/debug/build/waystation*
           ~/.cache/waystation/rocksdb-*
           ~/.cache/waystation/waystation-*
         key: >-

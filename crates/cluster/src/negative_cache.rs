@@ -20,7 +20,7 @@ const MAX_ABSENT: usize = 100_000;
 /// id.
 #[derive(Debug)]
 pub struct NegativeCache<K> {
-    absent: HashMap<K, SmallVec<[(ClusterName, Millis); 1]>>,
+    absent: HashMap<K, SmallVec<(ClusterName, Millis), 1>>,
     /// When expired entries were last removed.
     last_sweep: Millis,
 }

@@ -58,8 +58,8 @@ impl Proxy {
             "*" => "*,0.0.0.0/0,::/0",
             _ => entry.trim_start_matches("*.").trim_matches(['[', ']']),
         });
-        let matcher = Matcher::builder().https(uri.to_string()).no(Vec::from_iter(entries).join(",")).build();
-        let is_usable = matches!(uri.scheme_str(), Some("http" | "https"));
+        let matcher = Matcher::builder().https(uri.to_string()).no(Vec::from_iter(entries).join(","));
+        let (matcher, is_usable) = (matcher.build_strict().ok()?, matches!(uri.scheme_str(), Some("http" | "https")));
         is_usable.then(|| Self { uri, authorization, exceptions: exceptions.to_ascii_lowercase(), matcher })
     }
 

@@ -1,5 +1,7 @@
 //! Sets up the swarm: its transports, and the protocols that run on every connection.
 
+#![expect(unreachable_code, reason = "`NetworkBehaviour` derives code for the events of `streams`, which has none")]
+
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;

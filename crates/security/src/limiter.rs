@@ -240,7 +240,7 @@ impl<K: LimitKey, C: Clock> Rate<K, C> {
     fn make_room(&self, key: &K) {
         let age = Duration::from(self.limiter.clock().now().duration_since(self.created));
         let postpone = |due| (age.as_secs() >= due).then_some(age.as_secs() + SWEEP_SECS);
-        if self.next_sweep.fetch_update(Ordering::Relaxed, Ordering::Relaxed, postpone).is_ok() {
+        if self.next_sweep.try_update(Ordering::Relaxed, Ordering::Relaxed, postpone).is_ok() {
             self.limiter.retain_recent();
             self.limiter.shrink_to_fit();
         }

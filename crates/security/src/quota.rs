@@ -29,7 +29,7 @@ impl<K: Clone + Eq + Hash> Quota<K> {
         let mut used = self.0.lock();
         let fits =
             |(key, limit, error)| if used.get(&key).saturating_add(amount) <= limit { Ok(key) } else { Err(error) };
-        let keys: SmallVec<[K; 2]> = limits.into_iter().map(fits).collect::<Result<_, E>>()?;
+        let keys: SmallVec<K, 2> = limits.into_iter().map(fits).collect::<Result<_, E>>()?;
         keys.iter().for_each(|key| used.add(key.clone(), amount));
         Ok(Permit { quota: self.clone(), keys, amount })
     }
@@ -51,7 +51,7 @@ impl<K: Clone + Eq + Hash> Quota<K> {
 #[derive(Debug)]
 pub struct Permit<K: Eq + Hash> {
     quota: Quota<K>,
-    keys: SmallVec<[K; 2]>,
+    keys: SmallVec<K, 2>,
     amount: usize,
 }
 

@@ -37,7 +37,8 @@ impl Partial {
         }
         let mut list = vec![0; length.saturating_sub(list_at).min(ENTRY_BYTES * MAX_RANGES as u64) as usize];
         file.read_exact_at(&mut list, list_at)?;
-        let ranges = list.chunks_exact(ENTRY_BYTES as usize).map(|mut it| it.get_u64()..it.get_u64()).collect();
+        let entries = list.as_chunks::<{ ENTRY_BYTES as usize }>().0.iter().map(|entry| entry.as_slice());
+        let ranges = entries.map(|mut it| it.get_u64()..it.get_u64()).collect();
         Ok(Self { file, size, ranges })
     }
 

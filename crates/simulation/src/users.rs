@@ -150,7 +150,7 @@ impl<'a> Visit<'a> {
                         self.purge().await?;
                         self.await_answers().await?;
                     }
-                    world.users[self.user].next_node.set(Some(node).filter(|_| rand::random_ratio(2, 3)));
+                    world.users[self.user].next_node.set(rand::random_ratio(2, 3).then_some(node));
                     return None;
                 }
             }

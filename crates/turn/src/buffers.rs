@@ -36,7 +36,8 @@ impl Buffers {
     /// Reads one datagram, or if the socket is busy, all that wait and fit. Returns their number.
     pub fn read(&mut self, socket: &UdpSocket, is_busy: bool) -> io::Result<usize> {
         self.arrivals.clear();
-        let mut slots = self.memory.chunks_exact_mut(SLOT_BYTES).filter_map(|slot| slot.get_mut(HEADROOM..));
+        let mut slots =
+            self.memory.as_chunks_mut::<SLOT_BYTES>().0.iter_mut().filter_map(|slot| slot.get_mut(HEADROOM..));
         if is_busy {
             let mut slots: [_; MAX_DATAGRAMS] = array::from_fn(|_| [IoSliceMut::new(slots.next().unwrap_or_default())]);
             socket.receive_many(&mut slots, &mut self.headers, &mut self.arrivals)?;
@@ -49,7 +50,7 @@ impl Buffers {
 
     /// The datagrams in the order of their arrival.
     pub fn datagrams(&mut self) -> impl Iterator<Item = (Arrival, &mut [u8])> {
-        let slots = self.memory.chunks_exact_mut(SLOT_BYTES);
+        let slots = self.memory.as_chunks_mut::<SLOT_BYTES>().0.iter_mut();
         slots.zip(&self.arrivals).filter_map(|(slot, arrival)| {
             let arrival = (*arrival)?;
             Some((arrival, slot.get_mut(HEADROOM..HEADROOM + arrival.bytes)?))

@@ -142,7 +142,7 @@ impl SendQueue {
         while let Some(first) = rest.first() {
             let Flow { socket, from, to } = &self.flows[first.flow];
             let (run, others) = rest.split_at(run_length(rest, self.refused_bytes(to.ip())));
-            let run: SmallVec<[_; 8]> = run.iter().map(|next| IoSlice::new(next.data.bytes(buffers))).collect();
+            let run: SmallVec<_, 8> = run.iter().map(|next| IoSlice::new(next.data.bytes(buffers))).collect();
             if let Some(error) = send_run(socket, (*from, *to), &run, &mut on_drop) {
                 let to = (error == EMSGSIZE).then(|| to.ip());
                 self.refusal = Some(Refusal { bytes: run[0].len(), to, until: now.plus(REFUSAL_TIMEOUT) });

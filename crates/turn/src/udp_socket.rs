@@ -129,7 +129,7 @@ impl UdpSocket {
         let source = (self.has_packet_info && !from.is_unspecified()).then(|| Source::from(from));
         let source = source.as_ref().map(Source::message);
         let segment = segment.as_ref().map(waystation_platform::udp_segments).transpose()?;
-        let control: SmallVec<[_; 2]> = source.into_iter().chain(segment).collect();
+        let control: SmallVec<_, 2> = source.into_iter().chain(segment).collect();
         let to = SockaddrStorage::from(to);
         sendmsg(self.socket.as_raw_fd(), parts, &control, MsgFlags::empty(), Some(&to))?;
         Ok(())

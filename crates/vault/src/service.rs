@@ -135,9 +135,9 @@ impl VaultService {
 
     async fn run_upkeep(self) {
         let Parts { context, vaults, polling, session_mode, .. } = &*self.parts;
-        for ticks in 0u32.. {
+        for ticks in (0..IDLE_TICKS).cycle() {
             time::next_tick(TICK).await;
-            if ticks % IDLE_TICKS == 0 || vaults.needs_sweep() {
+            if ticks == 0 || vaults.needs_sweep() {
                 vaults.sweep(self.is_draining());
             }
             vaults.retry_unsent();
@@ -145,7 +145,7 @@ impl VaultService {
             self.parts.flow_control.expire();
             session_mode.retry_unsent();
             context.federation.update_metrics();
-            if ticks % IDLE_TICKS == 0 {
+            if ticks == 0 {
                 vaults.remove_idle(time::monotonic());
             }
         }

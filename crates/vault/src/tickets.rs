@@ -15,7 +15,7 @@ const MAX_TICKETS: usize = 8;
 /// The tickets of a request, each with whether it is held here. A request without any may be delivered many times: it
 /// is a read, or has passed through a node of release 0.5.0, which knows no tickets.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Tickets(SmallVec<[(u64, bool); 1]>);
+pub struct Tickets(SmallVec<(u64, bool), 1>);
 
 impl Tickets {
     /// The tickets of a request that an agent has just submitted.
@@ -60,7 +60,7 @@ impl Tickets {
     /// Replaces too many tickets with one that nobody holds.
     fn limit(&mut self) {
         if self.0.len() > MAX_TICKETS {
-            self.0 = SmallVec::from_buf([(0, false)]);
+            self.0 = SmallVec::from([(0, false)]);
         }
     }
 

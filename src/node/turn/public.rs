@@ -105,9 +105,9 @@ impl PublicAddresses {
     /// Moves the server whenever there are other addresses than those that were found last.
     pub async fn follow(mut self, server: TurnServer) {
         let mut old = self.current();
-        for number in 1_u64.. {
+        for number in (1..=CHECKS_PER_LOOKUP).cycle() {
             tokio::time::sleep(CHECK_INTERVAL).await;
-            let new = if number.is_multiple_of(CHECKS_PER_LOOKUP) { self.find().await } else { self.check() };
+            let new = if number == CHECKS_PER_LOOKUP { self.find().await } else { self.check() };
             if new == old {
                 continue;
             }

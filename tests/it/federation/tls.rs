@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use rustls::{ClientConfig, RootCertStore};
+use rustls::RootCertStore;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, ServerName};
 use sha2::{Digest, Sha256};
@@ -15,6 +15,7 @@ use crate::support::admin::printed;
 use crate::support::federation::{federation_settings, is_federated, other_cluster};
 use crate::support::metrics::{metric, metric_is};
 use crate::support::tls::{Authority, TlsFiles};
+use crate::support::tls_client::trusting;
 use crate::support::{Process, TestMailbox, TestNode, as_settings, free_port, id, in_time, on_disk, until};
 
 const PREFIX: &str = "RELAY_FEDERATION_TLS";
@@ -135,7 +136,7 @@ async fn a_caller_without_a_certificate_is_refused() {
     let called = called(&TlsFiles::new(&authority, &["called"]), &[]).await;
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(authority.pem().as_bytes()).unwrap()).unwrap();
-    let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+    let config = trusting(roots);
     let tcp = TcpStream::connect(&called.address).await.unwrap();
     let connector = TlsConnector::from(Arc::new(config));
     let mut stream = connector.connect(ServerName::try_from("called").unwrap(), tcp).await.unwrap();

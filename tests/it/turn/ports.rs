@@ -3,9 +3,9 @@
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::Arc;
 
+use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio_rustls::TlsConnector;
@@ -13,7 +13,8 @@ use tokio_rustls::client::TlsStream;
 
 use crate::support::metrics::{count, counter_is, metric_is};
 use crate::support::p2p::{connected, relay_id, with};
-use crate::support::tls::{Authority, TlsFiles, choose_provider};
+use crate::support::tls::{Authority, TlsFiles};
+use crate::support::tls_client::trusting;
 use crate::support::turn::{TURN_SECRET, TurnClient, TurnPorts, allocate_on, allocate_over_tcp};
 use crate::support::{Process, TestNode, in_time};
 
@@ -22,7 +23,7 @@ const NAME: &str = "turn.example";
 async fn secured(tcp: TcpStream, authority: &Authority) -> TlsStream<TcpStream> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(authority.pem().as_bytes()).unwrap()).unwrap();
-    let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+    let config = trusting(roots);
     let handshake = TlsConnector::from(Arc::new(config)).connect(ServerName::try_from(NAME).unwrap(), tcp);
     in_time("the handshake ends", handshake).await.unwrap()
 }
@@ -126,8 +127,7 @@ async fn the_port_for_tcp_takes_tls_with_the_certificate_of_the_node() {
 async fn tls_at_a_node_without_a_certificate_is_logged_with_the_setting() {
     let ports = TurnPorts::new();
     let mut node = Process::start_with_log(&ports.with(&[("RELAY_LOG_LEVEL", "warn")])).await;
-    choose_provider();
-    let config = ClientConfig::builder().with_root_certificates(RootCertStore::empty()).with_no_client_auth();
+    let config = trusting(RootCertStore::empty());
     let tcp = TcpStream::connect(ports.clients).await.unwrap();
     let handshake = TlsConnector::from(Arc::new(config)).connect(ServerName::try_from(NAME).unwrap(), tcp);
     assert!(in_time("the handshake ends", handshake).await.is_err());

@@ -26,7 +26,7 @@ pub const VIEW_LAG: Duration = Duration::from_secs(10);
 /// The directory entries of the principals that this node owns, or has owned until lately.
 #[derive(Debug, Default)]
 pub struct Directory {
-    entries: HashMap<Principal, SmallVec<[Entry; 1]>>,
+    entries: HashMap<Principal, SmallVec<Entry, 1>>,
     /// Whether the last update found no entry with a time-out, and none has been added or marked since.
     is_steady: bool,
 }
@@ -145,7 +145,7 @@ impl Directory {
         now: Millis,
         grace: Duration,
     ) -> Option<Location> {
-        let (alive, dead): (SmallVec<[_; 2]>, SmallVec<[_; 2]>) =
+        let (alive, dead): (SmallVec<&Entry, 2>, SmallVec<&Entry, 2>) =
             self.entries.get(principal)?.iter().partition(|e| is_alive(&e.run));
         let certain = alive.into_iter().filter(|e| e.in_doubt.is_none()).max_by_key(|e| (e.liveness, e.epoch));
         if let Some(Entry { run, epoch, liveness, .. }) = certain {

@@ -22,7 +22,6 @@ use waystation_runtime::protocol::Protocol;
 const TRY_AGAIN_LATER: u16 = 1013;
 
 /// Returns the function that serves mailbox streams.
-#[must_use]
 pub fn peer_mailboxes(services: &Services) -> Serve {
     let auth = services.auth_of(Service::Mailbox).or(services.auth_of(Service::P2p)).cloned();
     let (edge, mailbox) = (services.edge.clone(), services.mailbox.clone());

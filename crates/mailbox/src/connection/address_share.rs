@@ -47,7 +47,7 @@ struct Generations {
 /// The blobs that one address has in one mailbox.
 #[derive(Default, Clone)]
 pub struct Count {
-    pub keys: SmallVec<[SenderKey; 1]>,
+    pub keys: SmallVec<SenderKey, 1>,
     /// Some of these may be gone.
     stored: Usage,
     /// The blobs whose put has not ended.

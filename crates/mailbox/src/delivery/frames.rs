@@ -4,7 +4,7 @@
 //! arrived, it would never get past that blob. With parts, it can resume where the last connection ended.
 
 use bytes::Bytes;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::local_store::{BlobHeader, DeviceHeader};
 use crate::session::{MailboxKind, Session};
@@ -14,7 +14,7 @@ use waystation_wire::vauchi::outgoing::RelayPayload;
 /// The size of a part, which takes two seconds at 128 kbit/s.
 const PART_BYTES: usize = 32 << 10;
 
-type Frames = SmallVec<[Bytes; 1]>;
+type Frames = SmallVec<Bytes, 1>;
 
 pub(super) fn bytes(frames: &Frames) -> usize {
     frames.iter().map(Bytes::len).sum()
@@ -25,7 +25,7 @@ pub(super) fn bytes(frames: &Frames) -> usize {
 pub(super) fn encode(session: &Session, blob: &StoredBlob, kind: MailboxKind) -> Option<Frames> {
     let id = blob.position.id.to_string();
     let whole = |payload: RelayPayload<'_>| {
-        session.channel.delivery(&id, payload, blob.body.len()).map(|frame| smallvec![frame])
+        session.channel.delivery(&id, payload, blob.body.len()).map(|frame| SmallVec::from([frame]))
     };
     if kind == MailboxKind::Devices {
         let header = DeviceHeader::decode(&blob.header)?;

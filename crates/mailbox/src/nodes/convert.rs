@@ -7,8 +7,6 @@ use waystation_cluster::proto::{MailAttached, MailBlob, MailKnown, MailPlace, Pu
 use waystation_domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey, Stamp};
 use waystation_store::{PageLimit, StoredBlob};
 
-const MAILBOX_BYTES: usize = 32;
-
 pub fn mailbox(key: &MailboxKey) -> Bytes {
     Bytes::copy_from_slice(&key.0)
 }
@@ -22,7 +20,7 @@ pub fn mailboxes(keys: &[MailboxKey]) -> Bytes {
 }
 
 pub fn mailboxes_from(bytes: &[u8]) -> impl Iterator<Item = MailboxKey> {
-    bytes.chunks_exact(MAILBOX_BYTES).filter_map(mailbox_from)
+    bytes.as_chunks().0.iter().copied().map(MailboxKey)
 }
 
 pub fn message(key: MessageKey) -> u64 {
@@ -112,7 +110,7 @@ mod tests {
 
         #[test]
         fn malformed_keys_and_ids_are_ignored(bytes: Vec<u8>, number: u64) {
-            prop_assert_eq!(mailboxes_from(&bytes).count(), bytes.len() / MAILBOX_BYTES);
+            prop_assert_eq!(mailboxes_from(&bytes).count(), bytes.len() / size_of::<MailboxKey>());
             prop_assert_eq!(message_from(number).map(message), Some(number).filter(|n| n >> 62 == 0));
             let place = MailPlace { rank: 0, id: bytes.clone().into() };
             if let Some(read) = position_from(&place) {

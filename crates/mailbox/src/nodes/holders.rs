@@ -151,6 +151,6 @@ impl Nodes {
     }
 }
 
-fn mailboxes_of(session: &Session) -> SmallVec<[MailboxKey; 2]> {
+fn mailboxes_of(session: &Session) -> SmallVec<MailboxKey, 2> {
     [Some(session.blobs), session.device].into_iter().flatten().collect()
 }

@@ -19,7 +19,7 @@ use waystation_domain::mailbox::{BlobPosition, MailboxKey};
 const MAX_NOTIFICATIONS: usize = 1 << 16;
 
 /// Subscriber, store and mailbox, with the positions of out-of-order arrivals.
-type Notifications = HashMap<(Remote, StoreId, MailboxKey), SmallVec<[BlobPosition; 1]>>;
+type Notifications = HashMap<(Remote, StoreId, MailboxKey), SmallVec<BlobPosition, 1>>;
 
 /// Is set when a step of a resync is done. Each link has flags of its own, so a step over an older link does not count.
 type Flag = Arc<AtomicBool>;

@@ -21,7 +21,7 @@ pub struct Subscriptions {
 }
 
 /// Numbers of the subscribers of a mailbox. A subscription is void if no subscriber has its number any more.
-type Numbers = SmallVec<[u32; 2]>;
+type Numbers = SmallVec<u32, 2>;
 
 struct Subscribers {
     /// A reset gives a subscriber a new number.
@@ -104,7 +104,7 @@ impl Subscriptions {
         self.subscribers.write().by_number.retain(|_, subscriber| is_live(&subscriber.caller));
     }
 
-    pub fn of(&self, mailbox: &MailboxKey) -> SmallVec<[Caller; 2]> {
+    pub fn of(&self, mailbox: &MailboxKey) -> SmallVec<Caller, 2> {
         let numbers = match self.shard(mailbox).lock().get(mailbox) {
             Some(numbers) => numbers.clone(),
             None => return SmallVec::new(),

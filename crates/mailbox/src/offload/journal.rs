@@ -58,7 +58,7 @@ impl JournalEntry {
             return None;
         }
         let target = Target::decode(&value.split_to(length))?;
-        let items = value.chunks_exact(ITEM_BYTES).filter_map(|item| {
+        let items = value.as_chunks::<ITEM_BYTES>().0.iter().filter_map(|item| {
             let (mailbox, id) = item.split_first_chunk::<32>()?;
             Some((MailboxKey(*mailbox), BlobId::from_bytes(id.try_into().ok()?)?))
         });

@@ -145,7 +145,7 @@ impl Offload {
                 continue;
             };
             let is_device = from != Origin::Cluster && MailboxKey::device(&device.0, &device.1) == blob.mailbox;
-            let client = Some(device.0.clone()).filter(|_| is_device);
+            let client = is_device.then(|| device.0.clone());
             if is_device {
                 // The record lets a purge of the client's devices find this mailbox. A client with too many devices had
                 // them on the other node too.

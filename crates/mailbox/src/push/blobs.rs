@@ -5,7 +5,7 @@
 
 use std::ops::RangeInclusive;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use waystation_domain::clock::Millis;
 use waystation_domain::mailbox::{BlobId, MessageKey};
@@ -22,14 +22,14 @@ pub struct Blobs {
     /// The ids of the first and the last blob. The range may also contain blobs whose senders asked for no push.
     pub range: RangeInclusive<BlobId>,
     /// The message key of each blob, or `None` if there are more than [`MAX_LISTED`].
-    pub messages: Option<SmallVec<[MessageKey; 2]>>,
+    pub messages: Option<SmallVec<MessageKey, 2>>,
     /// The latest expiry time among the blobs, by the monotonic clock.
     pub expires: Millis,
 }
 
 impl Blobs {
     pub fn one(blob: BlobId, expires: Millis) -> Self {
-        Self { range: blob..=blob, messages: Some(smallvec![blob.message()]), expires }
+        Self { range: blob..=blob, messages: Some(SmallVec::from([blob.message()])), expires }
     }
 
     pub fn union(one: Option<Self>, other: Option<Self>) -> Option<Self> {

@@ -357,7 +357,7 @@ impl DeliveryState {
     }
 
     /// Returns the other holders that may have delivered a message so long ago that [`RecentlySent`] has dropped it.
-    pub fn may_have_sent(&self, kind: MailboxKind, id: BlobId) -> SmallVec<[Holder; 2]> {
+    pub fn may_have_sent(&self, kind: MailboxKind, id: BlobId) -> SmallVec<Holder, 2> {
         let is_sent = |cursor: Option<BlobPosition>| match kind {
             MailboxKind::Blobs => cursor >= Some(BlobPosition { rank: 0, id }),
             MailboxKind::Devices => cursor.is_some(),
@@ -370,7 +370,7 @@ impl DeliveryState {
     }
 
     /// Records an acknowledgment. Returns the holders that are known to have copies of the message.
-    pub fn acknowledge(&mut self, kind: MailboxKind, message: MessageKey) -> SmallVec<[Holder; 2]> {
+    pub fn acknowledge(&mut self, kind: MailboxKind, message: MessageKey) -> SmallVec<Holder, 2> {
         self.others.iter_mut().for_each(|other| other.pending.remove(message));
         if kind == MailboxKind::Blobs {
             self.mark_delay.acknowledged(message, Instant::now());

@@ -20,7 +20,7 @@ pub enum Holder {
 }
 
 /// Some holders of one mailbox. Most mailboxes have one or two.
-pub type Holders = SmallVec<[Holder; 2]>;
+pub type Holders = SmallVec<Holder, 2>;
 
 /// A session numbers the other stores from one, in the order in which they first reported blobs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

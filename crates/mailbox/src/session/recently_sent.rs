@@ -65,9 +65,9 @@ impl RecentlySent {
     }
 
     /// Records an acknowledgment. Returns the holders that are known to have copies of the message, this node first.
-    pub fn acknowledge(&mut self, kind: MailboxKind, message: MessageKey) -> SmallVec<[Holder; 2]> {
+    pub fn acknowledge(&mut self, kind: MailboxKind, message: MessageKey) -> SmallVec<Holder, 2> {
         let copies = self.ring.iter_mut().filter(|copy| copy.kind == kind && copy.id.message() == message);
-        let mut holders = SmallVec::<[Holder; 2]>::new();
+        let mut holders = SmallVec::<Holder, 2>::new();
         for copy in copies {
             copy.acknowledged = true;
             if !holders.contains(&copy.holder) {

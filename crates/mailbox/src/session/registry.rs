@@ -13,7 +13,7 @@ use waystation_domain::mailbox::MailboxKey;
 /// Shards of the map, each with its own lock.
 pub const SHARDS: usize = 64;
 
-type Sessions = SmallVec<[Arc<Session>; 1]>;
+type Sessions = SmallVec<Arc<Session>, 1>;
 
 /// The sessions of this node. A mailbox may have any number of them.
 ///

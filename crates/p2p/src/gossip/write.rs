@@ -70,10 +70,10 @@ impl Gossip {
                     // The stream has broken.
                     Err(_) => DropReason::Broken,
                     // The queue is closed.
-                    Ok(()) => return std::future::pending().await,
+                    Ok(()) => std::future::pending().await,
                 },
                 // The caller notices the closed connection, and drops this future.
-                Err(OpenError::Closed) => return std::future::pending().await,
+                Err(OpenError::Closed) => std::future::pending().await,
                 Err(OpenError::Busy | OpenError::Refused) => DropReason::Refused,
             };
             subscriber.queue.pause(reason);

@@ -95,7 +95,7 @@ pub(super) fn expiry_of(position: BlobPosition, own: Option<Millis>, at: &Moment
 }
 
 /// An encoded entry; with the receipts that clients cause it needs no allocation.
-pub(super) type EncodedMessage = SmallVec<[u8; 256]>;
+pub(super) type EncodedMessage = SmallVec<u8, 256>;
 
 pub(super) fn encode_message(message: &Message) -> EncodedMessage {
     match message {
@@ -106,24 +106,24 @@ pub(super) fn encode_message(message: &Message) -> EncodedMessage {
             let id = position.id.to_bytes();
             let charge = charge.to_be_bytes();
             let fixed: [u8; 50] = joined([&[kind], &rank, &id, &charge, &from.0, &[u8::from(*delivered)]]);
-            let mut value = EncodedMessage::from_slice(&fixed);
+            let mut value = EncodedMessage::from(&fixed);
             if is_imported {
                 value.push(*hops);
-                value.extend_from_slice(&expires.map_or(0, |expires| expires.0).to_be_bytes());
+                value.extend(expires.map_or(0, |expires| expires.0).to_be_bytes());
             }
-            value.extend_from_slice(receipt);
+            value.extend(receipt);
             value
         }
         Message::Tombstone(expires) => {
-            let mut value = EncodedMessage::from_slice(&[TOMBSTONE]);
-            value.extend_from_slice(&expires.0.to_be_bytes());
+            let mut value = EncodedMessage::from(&[TOMBSTONE]);
+            value.extend(expires.0.to_be_bytes());
             value
         }
         Message::Forwarded(ForwardingEntry { expires, id, ack_pending, destination }) => {
             let fixed: [u8; 26] =
                 joined([&[FORWARDED], &expires.0.to_be_bytes(), &id.to_bytes(), &[u8::from(*ack_pending)]]);
-            let mut value = EncodedMessage::from_slice(&fixed);
-            value.extend_from_slice(destination);
+            let mut value = EncodedMessage::from(&fixed);
+            value.extend(destination);
             value
         }
     }

@@ -48,7 +48,7 @@ pub(super) struct MailboxUsage {
 }
 
 /// An encoded [`MailboxUsage`].
-pub(super) type EncodedMailboxUsage = SmallVec<[u8; 56]>;
+pub(super) type EncodedMailboxUsage = SmallVec<u8, 56>;
 
 pub(super) fn blob_key(mailbox: MailboxKey, position: BlobPosition) -> [u8; 56] {
     joined([&mailbox.0, &position.rank.to_be_bytes(), &position.id.to_bytes()])
@@ -159,10 +159,10 @@ pub(super) fn mailbox_usage_key(mailbox: MailboxKey) -> [u8; 32] {
 
 pub(super) fn encode_mailbox_usage(usage: &MailboxUsage) -> EncodedMailboxUsage {
     let mut value =
-        EncodedMailboxUsage::from_slice(&numbers::<3, 24>([usage.total.blobs, usage.total.bytes, usage.oldest.0]));
+        EncodedMailboxUsage::from(&numbers::<3, 24>([usage.total.blobs, usage.total.bytes, usage.oldest.0]));
     if let Some((sender, used)) = &usage.first_sender {
-        value.extend_from_slice(&sender.0);
-        value.extend_from_slice(&encode_usage(*used));
+        value.extend(sender.0);
+        value.extend(encode_usage(*used));
     }
     value
 }

@@ -245,7 +245,7 @@ impl<'a> Stage<'a> {
             }
             None => self.changes.push(family, key, value),
         };
-        let slot = Slot { value: value.map(|value| Small::from_slice(value.as_slice())), group: self.group, index };
+        let slot = Slot { value: value.map(|value| Small::from(value.as_slice())), group: self.group, index };
         let before = self.recent.set(family, key, slot);
         self.replaced.push((index, before));
     }

@@ -21,10 +21,10 @@ const GENERATION_COUNTS: usize = 32 << 10;
 const GENERATION_TIME: Duration = Duration::from_secs(120);
 
 /// A key. Those of mailbox entries that are looked up have at most 48 bytes, and need no allocation.
-type Key = SmallVec<[u8; 48]>;
+type Key = SmallVec<u8, 48>;
 
 /// A value; counts need no allocation.
-pub(super) type Small = SmallVec<[u8; 56]>;
+pub(super) type Small = SmallVec<u8, 56>;
 
 /// The last staged value of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,7 +60,7 @@ impl Recent {
         if let Some(existing) = young.get_mut(key) {
             return Some(mem::replace(existing, slot));
         }
-        young.insert(Key::from_slice(key), slot);
+        young.insert(Key::from(key), slot);
         // The older generation is empty most of the time.
         if old.is_empty() { None } else { old.remove(key) }
     }

@@ -31,7 +31,7 @@ pub struct Callers {
     permits: Permits,
     requests: HashMap<Caller, HashMap<RecordId, (VaultId, Permit)>>,
     /// The callers that looked up each vault, with the time of the first lookup.
-    watchers: HashMap<VaultId, (Millis, SmallVec<[Caller; 1]>)>,
+    watchers: HashMap<VaultId, (Millis, SmallVec<Caller, 1>)>,
     /// The vaults of `watchers`, in the order of the lookups. Vaults that have registered since stay in it.
     watched: VecDeque<(Millis, VaultId)>,
     /// Keep this node listed for the vaults of `watchers`, so that it hears of their registrations.
@@ -116,7 +116,7 @@ impl Callers {
     }
 
     /// The vault has registered. Returns the callers that did not find it before.
-    pub fn take_watchers(&mut self, vault: &VaultId) -> SmallVec<[Caller; 1]> {
+    pub fn take_watchers(&mut self, vault: &VaultId) -> SmallVec<Caller, 1> {
         self.registrations += 1;
         self.watchers.remove(vault).map(|(_, watchers)| watchers).unwrap_or_default()
     }

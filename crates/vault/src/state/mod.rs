@@ -195,7 +195,7 @@ pub struct VaultState {
     /// Sorted by rank, the highest last.
     sessions: Vec<Session>,
     /// Sessions that get no more requests, because their node drains.
-    draining_sessions: SmallVec<[u64; 1]>,
+    draining_sessions: SmallVec<u64, 1>,
     /// Counts the events after which a waiting poll should look again. Only a vault that has polled has it.
     changes: Option<watch::Sender<u64>>,
     /// The epoch that the presence owners have been told.

@@ -59,7 +59,7 @@ impl VaultState {
 
     /// The vault's name is now bound to `key`. Sends `refusal` to the sessions of other keys, and ends them.
     pub fn handle_key_bound(&mut self, key: &[u8], refusal: &Utf8Bytes, context: &mut Context<'_>) {
-        let revoked: SmallVec<[u64; 4]> = self.sessions().filter(|s| s.key != key).map(|s| s.number).collect();
+        let revoked: SmallVec<u64, 4> = self.sessions().filter(|s| s.key != key).map(|s| s.number).collect();
         for outbox in self.sessions().filter(|s| s.key != key).filter_map(|s| s.outbox.as_ref()) {
             // A refused frame means that the socket is closing.
             let _ = outbox.text(refusal.clone());
