@@ -53,11 +53,7 @@ impl Proxy {
             let pair = if user.contains(':') { user.to_owned() } else { format!("{user}:") };
             format!("Basic {}", STANDARD.encode(percent_decode_str(&pair).collect::<Vec<_>>())).parse().ok()
         });
-        let entries = exceptions.split([',', ' ']).map(|entry| match entry {
-            // For `Matcher`, a star stands only for names.
-            "*" => "*,0.0.0.0/0,::/0",
-            _ => entry.trim_start_matches("*.").trim_matches(['[', ']']),
-        });
+        let entries = exceptions.split([',', ' ']).map(|entry| entry.trim_start_matches("*.").trim_matches(['[', ']']));
         let matcher = Matcher::builder().https(uri.to_string()).no(Vec::from_iter(entries).join(","));
         let (matcher, is_usable) = (matcher.build_strict().ok()?, matches!(uri.scheme_str(), Some("http" | "https")));
         is_usable.then(|| Self { uri, authorization, exceptions: exceptions.to_ascii_lowercase(), matcher })

@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use ipnet::IpNet;
+use rustls::pki_types::DnsName;
 use tokio::sync::Semaphore;
 use tower::BoxError;
 
@@ -76,7 +77,7 @@ impl Resolver {
     pub fn allows_host(&self, host: &str) -> bool {
         match literal(host) {
             Some(ip) => self.allows(ip),
-            None => !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte)),
+            None => DnsName::try_from(host).is_ok(),
         }
     }
 
@@ -145,6 +146,7 @@ mod tests {
         for host in ["127.0.0.1", "10.2.0.1", "[::1]", "[::ffff:10.2.0.1]", "[64:ff9b::a02:1]", "[fe80::1%251]", ""] {
             assert!(!resolver.allows_host(host), "{host}");
         }
+        assert!(!resolver.allows_host("0x7f000001") && !resolver.allows_host("127.1"));
         for host in ["push.example", "10.1.0.1", "[::ffff:10.1.0.1]"] {
             assert!(resolver.allows_host(host), "{host}");
         }

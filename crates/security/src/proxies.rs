@@ -108,7 +108,8 @@ mod tests {
     fn client_by(header: Option<&'static str>, peer: &str, headers: &[(HeaderName, &str)]) -> String {
         let networks = vec!["10.0.0.0/8".parse().unwrap(), "fd00::/8".parse().unwrap()];
         let proxies = TrustedProxies { networks, header: header.map(HeaderName::from_static) };
-        let headers = headers.iter().map(|(n, v)| (n.clone(), HeaderValue::from_str(v).unwrap())).collect();
+        let headers =
+            headers.iter().map(|(n, v)| (n.clone(), HeaderValue::from_bytes(v.as_bytes()).unwrap())).collect();
         proxies.client_ip(peer.parse().unwrap(), &headers).to_string()
     }
 

@@ -17,15 +17,15 @@ async fn a_private_address_gets_no_connection_by_a_url_a_name_or_a_redirect() {
     let at = |host: &str| format!("https://{host}:{}/", private.address.port());
     let node = TestNode::start(&setup.with(&[])).await;
     let (mut device, _) = connect(&node, proof(1)).await;
-    for url in [at("127.0.0.1"), at("[::ffff:127.0.0.1]"), setup.service.url("/").replace("https", "http")] {
+    for url in
+        [at("127.0.0.1"), at("[::ffff:127.0.0.1]"), at("0x7f000001"), setup.service.url("/").replace("https", "http")]
+    {
         device.is_refused(&subscription(&url), b"", "endpoint_refused").await;
     }
-    // The system resolves these without a name server.
-    for (number, host) in (1..).zip(["localhost", "0x7f000001"]) {
-        subscribe_at(&node, 1, &at(host)).await;
-        store(&node, 1).await;
-        pushes_are(&node, "private_address", number).await;
-    }
+    // The system resolves this without a name server.
+    subscribe_at(&node, 1, &at("localhost")).await;
+    store(&node, 1).await;
+    pushes_are(&node, "private_address", 1).await;
     setup.subscribe(&node, 1).await;
     for (number, status) in (1..).zip([302, 307]) {
         store(&node, 1).await;
@@ -99,8 +99,8 @@ async fn a_service_that_hangs_holds_up_no_blob_and_no_other_service() {
 async fn a_proxy_is_asked_only_for_checked_addresses_and_trusted_names() {
     let mut setup = Setup::new().await;
     let (proxy, mut heads) = http_proxy::start(setup.service.address).await;
-    let node =
-        TestNode::start(&setup.with(&[("HTTPS_PROXY", &proxy), ("RELAY_WEB_PUSH_PROXY_HOSTS", "push.test")])).await;
+    let proxied = [("HTTPS_PROXY", proxy.as_str()), ("RELAY_WEB_PUSH_PROXY_HOSTS", "push.test")];
+    let node = TestNode::start(&setup.with(&proxied)).await;
     let port = setup.service.address.port();
     subscribe_at(&node, 1, &format!("https://localhost:{port}/")).await;
     store(&node, 1).await;
@@ -110,7 +110,10 @@ async fn a_proxy_is_asked_only_for_checked_addresses_and_trusted_names() {
     setup.subscribe(&node, 1).await;
     setup.wake(&node, 1).await;
     heads.try_recv().unwrap();
-    for (seed, host, asked) in [(2, "0x7f000004", "127.0.0.4"), (3, "web.push.test", "web.push.test")] {
+
+    let allowed = [("RELAY_WEB_PUSH_ALLOWED_NETWORKS", "127.0.0.1")];
+    let node = TestNode::start(&setup.with(&[&proxied[..], &allowed].concat())).await;
+    for (seed, host, asked) in [(2, "localhost", "127.0.0.1"), (3, "web.push.test", "web.push.test")] {
         subscribe_at(&node, seed, &format!("https://{host}:{port}/")).await;
         store(&node, seed).await;
         let expected = format!("CONNECT {asked}:{port} ");

@@ -64,7 +64,7 @@ mod tests {
 
     #[test]
     fn every_form_gives_the_same_key() {
-        let generated = rcgen::KeyPair::generate().unwrap();
+        let generated = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let (pem, der) = (generated.serialize_pem(), generated.serialize_der());
         let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &der).unwrap();
         let number = pair.private_key().as_be_bytes().unwrap().as_ref().to_vec();
