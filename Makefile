@@ -138,7 +138,7 @@ providers: ## test logins at oidc-provider and Better Auth, and pushes through n
 	scripts/providers.sh
 
 interop: tests/interop/node_modules/.package-lock.json ## test circuits and rendezvous with js-libp2p and kubo
-	$(WITH_LATEST) node --test --test-force-exit --test-reporter=spec tests/interop/main.js
+	$(WITH_LATEST) node --test --test-reporter=spec tests/interop/main.js
 
 webrtc: ## test calls through TURN with aioice and Chromium
 	scripts/webrtc.sh

@@ -38,8 +38,8 @@ for target in "${TARGETS[@]}"; do
 done >"$build/libraries.toml"
 
 export PATH=$tools/bin:$PATH CARGO_TARGET_DIR=$build CARGO_INCREMENTAL=0
-# parking_lot uses two features that this compiler has, but does not count as stable yet.
-export RUSTC_BOOTSTRAP=1 RUSTFLAGS='-Zcrate-attr=feature(cfg_select,ptr_as_ref_unchecked)'
+# parking_lot uses features that this compiler has, but does not count as stable yet.
+export RUSTC_BOOTSTRAP=1 RUSTFLAGS='-Zcrate-attr=feature(atomic_try_update,cfg_select,ptr_as_ref_unchecked)'
 cargo check --locked --ignore-rust-version -p waystation-client --color never --config "$build/libraries.toml" \
     "${TARGETS[@]/#/--target=}" 2>&1 | tee "$build/log" >&2
 if grep -q '^warning: .* generated [0-9]* warning' "$build/log"; then
