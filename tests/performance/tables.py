@@ -101,11 +101,12 @@ class Tables:
             return number(1e6 / cpu_us, 2)
 
         plain, with_tls = (self._parts["tls"].median("memory", "bytes", side) / 1024 for side in (0, 1))
-        request, blob = (self._broker.median(row, "cpu", 1) for row in ("sparse", "blobs"))
+        busy, light, blob = (self._broker.median(row, "cpu", 1) for row in ("two-nodes", "sparse", "blobs"))
         caller = VOICE_DATAGRAMS * self._turn.median(VOICE, "cpu", 1)
         megabytes = LOOPBACK_MB / self._files.median("relay cpu")
         return table("Work | What it takes", [
-            ["Vault requests of many agents, across two nodes", f"A core for {each_second(request)} a second"],
+            ["Vault requests across two busy nodes", f"A core for {each_second(busy)} a second"],
+            ["The same at a light load, from many agents", f"A core for {each_second(light)} a second"],
             ["Short blobs, from the sender until they are deleted", f"A core for {each_second(blob)} a second"],
             ["Attachments, uploaded and downloaded once", f"A core for {number(megabytes, 2)} MB a second"],
             ["Voice calls through TURN", f"A core for {each_second(caller)} callers"],
