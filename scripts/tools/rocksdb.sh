@@ -4,4 +4,4 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 
 scripts/prepare.sh
-cargo build --message-format json-render-diagnostics | sed -n 's/.*"out_dir":"\([^"]*waystation-rocksdb-[^"]*\)".*/\1/p'
+cargo build --message-format json-render-diagnostics | sed -n 's/.*"out_dir":"\([^"]*\/waystation-rocksdb\/[^"]*\)".*/\1/p'
