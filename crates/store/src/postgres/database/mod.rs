@@ -151,11 +151,11 @@ impl Database {
         let shared =
             Arc::new(Shared { target, store_id, is_restored, copy, copy_state, neighbours, digest, health, metrics });
         let monitor = Monitor::new(shared.clone(), choice, server, report);
-        Ok(Self::start(shared, monitor, config.connections, supervisor))
+        Ok(Self::start(shared, monitor, config.connections, supervisor).await)
     }
 
     /// Gives one connection to the monitor, and the larger half of the others to writes.
-    fn start(shared: Arc<Shared>, monitor: Monitor, connections: usize, supervisor: &Supervisor) -> Self {
+    async fn start(shared: Arc<Shared>, monitor: Monitor, connections: usize, supervisor: &Supervisor) -> Self {
         let queue = || Arc::new(Queue::new(shared.metrics.queued.clone()));
         let (lanes, reads): (Vec<_>, _) = ((0..(connections / 2).max(1)).map(|_| queue()).collect(), queue());
         let readers = connections.saturating_sub(lanes.len() + 1).max(1);
@@ -171,6 +171,11 @@ impl Database {
         }
         let monitoring = this.closing.clone().run_until_cancelled_owned(monitor.run());
         this.spawn(supervisor, "PostgreSQL monitor", monitoring.map(drop).boxed());
+        // A node cannot start without its first reads, and opening a connection may take longer than a call waits. If
+        // this fails, those reads say why.
+        if let Some(slot) = pool.slot().await {
+            drop(pool.clone().add(this.shared.clone(), slot, this.shared.health.epoch()).await);
+        }
         this
     }
 

@@ -30,7 +30,8 @@ fn of_authority(mut params: CertificateParams) -> CertificateParams {
 impl Authority {
     /// A self-signed authority, as `openssl req -x509` makes it.
     pub fn new(params: CertificateParams) -> Self {
-        Self(CertifiedIssuer::self_signed(of_authority(params), KeyPair::generate().unwrap()).unwrap())
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+        Self(CertifiedIssuer::self_signed(of_authority(params), key).unwrap())
     }
 
     pub fn intermediate(&self) -> Self {
