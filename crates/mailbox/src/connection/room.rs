@@ -118,6 +118,10 @@ impl Room {
     where
         Attempt: Future<Output = Result<T, BlobRefusal>>,
     {
+        // A lone node has nowhere to move blobs to, and the connection's later blobs would wait behind this one.
+        if !self.parts.nodes.has_remotes() {
+            return attempt().await;
+        }
         let (offloads, begun, mut permit) = (&self.parts.store.offloads, Instant::now(), None);
         let departed = || self.parts.store.moves.departed.load(Ordering::Relaxed);
         let (mut since, mut departed_before) = (begun, departed());
