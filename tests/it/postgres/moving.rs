@@ -154,11 +154,15 @@ async fn what_was_acknowledged_or_purged_while_a_node_was_away_does_not_move_in(
     recipient.settle().await;
     until_async("only that blob is stored", async || nodes[0].node().mailbox.blobs().await == Ok(1)).await;
 
-    // Nobody misses the store of that node any longer.
-    let written = || nodes[0].node().metrics.mailbox.tombstones_written.get();
-    let (before, unknown) = (written(), format!("{}{}", &blobs[0].1[..24], "0".repeat(12)));
-    acknowledge(&mut recipient, &[(0, unknown)]).await;
-    assert_eq!(written(), before);
+    // The node says that it has moved in only after its last blob has.
+    let (written, mut number) = (|| nodes[0].node().metrics.mailbox.tombstones_written.get(), 0);
+    until_async("nobody misses the store of that node any longer", async || {
+        number += 1;
+        let (before, unknown) = (written(), format!("{}{number:012}", &blobs[0].1[..24]));
+        acknowledge(&mut recipient, &[(0, unknown)]).await;
+        written() == before
+    })
+    .await;
 }
 
 #[tokio::test]
