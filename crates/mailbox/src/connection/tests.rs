@@ -22,6 +22,7 @@ use crate::context::tests::context;
 use crate::nodes::Ack;
 use crate::refusal::BlobRefusal;
 use crate::session::{Identity, Origin, Receipts};
+use waystation_cluster::testing::FakeClient;
 use waystation_crypto::noise::StaticKey;
 use waystation_domain::address::AddressKey;
 use waystation_domain::clock::Millis;
@@ -97,7 +98,7 @@ async fn a_blob_that_no_store_would_take_is_too_large() {
     );
 }
 
-/// No round of moves ever ends at this node, so it seems to be moving blobs away all the time.
+/// No round of moves ever ends at this node, so once it has a link it seems to be moving blobs away all the time.
 #[tokio::test(start_paused = true)]
 async fn blobs_queue_for_the_room_that_moves_make_and_are_refused_before_their_senders_give_up() {
     let (blobs, records) = memory();
@@ -111,6 +112,10 @@ async fn blobs_queue_for_the_room_that_moves_make_and_are_refused_before_their_s
     for number in 0..6 {
         assert!(matches!(put(blob(full, &number.to_string())).await, Ok(Put::Stored(_))));
     }
+    assert_eq!(put(blob(full, "alone")).await, Err(BlobRefusal::StoreFull));
+    assert!(begun.elapsed() < Duration::from_secs(1), "a lone node has nothing to wait for");
+
+    parts.context.cluster.federation.client.fill(Arc::new(FakeClient::linked()));
     let waiting = join_all((1..=30).map(async |number| {
         sleep(Duration::from_millis(number.into())).await;
         put(blob(MailboxKey([number; 32]), "waiting")).await.map(drop)
