@@ -267,7 +267,7 @@ fn pairs(text: &str) -> Option<Vec<(String, String)>> {
 /// Parses such pairs as headers. Values may be API keys, so they are marked as sensitive and not printed.
 fn headers(text: &str) -> Option<HeaderMap> {
     let header = |(name, value): (String, String)| {
-        let mut value = HeaderValue::try_from(value).ok()?;
+        let mut value = HeaderValue::from_bytes(value.as_bytes()).ok()?;
         value.set_sensitive(true);
         Some((name.parse::<HeaderName>().ok()?, value))
     };
@@ -352,8 +352,8 @@ mod tests {
 
     #[test]
     fn headers_are_kept_and_not_shown() {
-        let config = config(&[("OTEL_EXPORTER_OTLP_HEADERS", "x-key=s3cret%20word")]);
-        assert_eq!(config.trace.headers["x-key"], "s3cret word");
+        let config = config(&[("OTEL_EXPORTER_OTLP_HEADERS", "x-key=s3cret%20w%C3%B6rd")]);
+        assert_eq!(config.trace.headers["x-key"].as_bytes(), "s3cret wörd".as_bytes());
         assert!(!format!("{config:?}").contains("s3cret"));
     }
 
