@@ -3,7 +3,8 @@
 //!
 //! Every request is safe to repeat at any node, so one stays in the queue until it has succeeded, has run out of
 //! patience, or is no longer awaited. Small requests pass the chunks that are not sent yet. A file can therefore be
-//! finished while the next one waits for room at the relay.
+//! finished while the next one waits for room at the relay. Chunks are stored as one chain, or those of a later file
+//! could take the room for which an earlier one waits.
 
 use std::collections::VecDeque;
 use std::future::pending;
@@ -24,7 +25,7 @@ use super::session::Session;
 use super::window::Window;
 use waystation_platform::backoff::Backoff;
 use waystation_wire::vauchi::handshake::Handshake;
-use waystation_wire::vauchi::payload::ClientPayload;
+use waystation_wire::vauchi::payload::{Chain, ClientPayload};
 use waystation_wire::vauchi::reply::{self, Reply, Terms};
 
 /// The bounds of the pause after a refusal that gives no time itself.
@@ -217,12 +218,16 @@ impl Pipeline {
             && let Some(session) = &mut self.session
         {
             let (index, request) = (self.sent.len(), &self.queue[self.sent.len()].request);
-            let Some(payload) = request.payload.clone() else {
+            let Some(mut payload) = request.payload.clone() else {
                 self.queue.remove(index).into_iter().for_each(|it| drop(it.request.answer.send(Ok(Bytes::new()))));
                 continue;
             };
             if request.bytes > 0 && !window.has_room(in_flight) {
                 break;
+            }
+            if let ClientPayload::AttachmentStore(chunk) = &mut payload {
+                let stores = |it: &Queued| matches!(it.request.payload, Some(ClientPayload::AttachmentStore(_)));
+                chunk.chain = Some(if self.queue.range(..index).any(stores) { Chain::Continue } else { Chain::Start });
             }
             session.send_as(&(self.first_id + index).to_string(), payload, window.is_wide())?;
             in_flight += request.bytes;
@@ -263,6 +268,10 @@ impl Pipeline {
         let (now, Some(oldest)) = (Instant::now(), self.queue.front_mut()) else { return };
         let (retry_after, refusal) = (refusal.retry_after, Refusal::new(refusal, About::Attachment));
         let (reason, is_full) = (&refusal.reason, refusal.reason.is_full());
+        // The chunk before this one was given up.
+        if reason.name() == "out_of_order" {
+            return self.rewind();
+        }
         let may_move = self.may_move_at <= now && self.dialer.nodes() > 1;
         let moves = may_move && matches!(reason, Reason::NodeFull | Reason::Unavailable);
         self.paused_until = retry_after.filter(|_| *reason == Reason::RateLimited).map(|wait| now + wait);

@@ -129,7 +129,8 @@ impl Transfers {
                         continue;
                     };
                     let (bytes, ttl_secs, ciphertext) = (chunk.len(), ttl_secs(expires_at), chunk.into());
-                    let store = AttachmentStore { attachment_id: id.0, index: index.into(), ttl_secs, ciphertext };
+                    let (attachment_id, index) = (id.0, index.into());
+                    let store = AttachmentStore { attachment_id, index, ttl_secs, chain: None, ciphertext };
                     asked.push_back(self.request_chunk(ClientPayload::AttachmentStore(store), bytes, patience));
                 }
             }

@@ -1,9 +1,9 @@
-//! Keeps a client that got a name by mistake from deleting the blobs of the name's rightful owner.
+//! Keeps a client that got a name by mistake from reading or deleting the blobs of the name's rightful owner.
 //!
-//! During a partition, a node may give a client access to a name that is bound to another key elsewhere. So a purge or
-//! an acknowledgment carries its *author*: the name under which the client had access, and the key that the client has
-//! proven, if any. Each store compares the author with its own key bindings. If the author would have no access at a
-//! store, the deletion is *void* there, and the store ignores it.
+//! During a partition, a node may give a client access to a name that is bound to another key elsewhere. So a purge, an
+//! acknowledgment or a request for a page carries its *author*: the name under which the client had access, and the key
+//! that the client has proven, if any. Each store compares the author with its own key bindings. If the author would
+//! have no access at a store, the request is *void* there: the store ignores a deletion, and refuses a page.
 
 use bytes::Bytes;
 
@@ -13,14 +13,17 @@ use waystation_cluster::proto::MailAuthor;
 use waystation_domain::principal::Principal;
 use waystation_store::StoreError;
 
-/// Returns the author to record when a session deletes blobs in one of its mailboxes. Returns `None` if the mailbox is
-/// named by a client id that the session has proven: no other key can own that id, so the deletion is never void.
+/// Whether a mailbox is named by a client id that the session has proven. No other key can own that id.
+pub fn is_beyond_doubt(session: &Session, kind: MailboxKind) -> bool {
+    session.who.key.is_some() && (kind == MailboxKind::Devices || !session.who.has_token())
+}
+
+/// Returns the author of a session's requests about one of its mailboxes, unless they can never be void.
 pub fn of(session: &Session, kind: MailboxKind) -> Option<MailAuthor> {
-    let who = &session.who;
-    let of_devices = kind == MailboxKind::Devices;
-    if who.key.is_some() && (of_devices || !who.has_token()) {
+    if is_beyond_doubt(session, kind) {
         return None;
     }
+    let (who, of_devices) = (&session.who, kind == MailboxKind::Devices);
     let name = if of_devices { &who.client_id } else { &who.routing_id };
     let key = who.key.map(|key| Bytes::copy_from_slice(&key.0)).unwrap_or_default();
     Some(MailAuthor { name: name.clone(), key, of_devices })
@@ -32,7 +35,7 @@ pub fn names(author: &MailAuthor) -> [Principal; 2] {
     [Principal::mailbox_client(&author.name), Principal::mailbox_token(&author.name)]
 }
 
-/// Whether this node's store binds the author's name to another key. A deletion without an author is never void.
+/// Whether this node's store binds the author's name to another key. A request without an author is never void.
 pub async fn is_void(context: &Context, author: Option<&MailAuthor>) -> Result<bool, StoreError> {
     let Some(author) = author else { return Ok(false) };
     is_void_by(author, |name| async move { context.cluster.claims.key_here(&name).await }).await

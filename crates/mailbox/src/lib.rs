@@ -22,7 +22,7 @@
 //! | `senders/` | shares the store among senders, lists the heaviest senders, and deletes a sender's blobs |
 //! | `nodes/` | exchange with other nodes: subscriptions, notifications, pages, receipts, requests |
 //! | `local_store/` | this node's store, with its metrics and device records |
-//! | `author` | lets a store ignore the deletions of a client that had no right to the mailbox |
+//! | `author` | lets a store ignore the requests of a client that had no right to the mailbox |
 //! | `session/` | state of one connection: access, requests in progress, delivery cursors |
 //! | `context` | settings, clock, metrics, tasks and cluster, which all parts share |
 //! | `span` | trace spans of blobs |

@@ -25,8 +25,9 @@ struct Attachment<'a> {
 pub async fn exchange(world: Rc<World>) {
     while has_faults() {
         let [owner, recipient] = [(); 2].map(|()| rand::random_range(0..world.plan.users));
-        let id = hex::encode(rand::random::<[u8; 32]>());
-        let attachment = Attachment { world: &world, id, owner, recipient, begun: trace::now() };
+        let id: [u8; 32] = rand::random();
+        world.history.borrow_mut().attachments.push((owner, id));
+        let attachment = Attachment { world: &world, id: hex::encode(id), owner, recipient, begun: trace::now() };
         let is_passed = attachment.upload().await && {
             linger(0..=25_000).await;
             attachment.download().await

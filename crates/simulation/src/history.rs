@@ -51,6 +51,8 @@ pub struct Purge {
 pub struct History {
     pub messages: Vec<Message>,
     pub purges: Vec<Purge>,
+    /// The owner and the id of each attachment.
+    pub attachments: Vec<(usize, [u8; 32])>,
     /// Each recipient with a sender that it has tried to refuse.
     pub refusals: BTreeSet<(usize, usize)>,
     pub connections: usize,

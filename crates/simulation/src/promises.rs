@@ -66,6 +66,16 @@ impl World {
         }
     }
 
+    /// A node has said that it has stored a blob that follows `last` in a chain.
+    pub fn check_chain(&self, number: usize, last: usize) {
+        let history = self.history.borrow();
+        let Message { from, to, stored, .. } = history.messages[last];
+        // A sender whom the recipient refuses is told `Stored` whatever has come before.
+        if stored.is_none() && !history.refusals.contains(&(to, from)) {
+            self.fail_message(number, "a blob is stored behind a refused one of its chain");
+        }
+    }
+
     /// A node has said that it is full. It may only if it cannot move blobs to a neighbour.
     pub fn check_full(&self, node: usize, number: usize) {
         let has_room = |other: usize| {

@@ -1,6 +1,6 @@
 //! Looks into the stores, past their nodes, and checks what they hold.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use futures::FutureExt;
 use waystation::domain::clock::Millis;
 use waystation::domain::mailbox::{self, MailboxKey, Usage};
 use waystation_store::volume::Volume;
-use waystation_store::{MAX_PAGE_BLOB_BYTES, MAX_PAGE_BLOBS, Mailboxes, Moment, PageLimit};
+use waystation_store::{MAX_PAGE_BLOB_BYTES, MAX_PAGE_BLOBS, Mailboxes, Moment, PageLimit, StoredBlob};
 
 use crate::history;
 use crate::machine;
@@ -25,12 +25,18 @@ const DELIVERY_TIME: Duration = RECOVERY;
 impl World {
     /// The numbers of the messages on a volume.
     pub fn messages_on(&self, volume: &Volume) -> Vec<usize> {
-        // No run sends more to one user than fits into a page.
-        let limit = PageLimit { blobs: MAX_PAGE_BLOBS, bytes: MAX_PAGE_BLOB_BYTES };
-        let at = Moment { now: machine::wall_clock(), horizon: Millis(0) };
-        let page = |id: &str| volume.mailboxes.page(MailboxKey::blobs(id), None, limit, at).now_or_never()?.ok();
-        let blobs = self.users.iter().filter_map(|user| page(&user.id)).flat_map(|page| page.blobs);
+        let blobs = self.users.iter().flat_map(|user| blobs_on(volume, MailboxKey::blobs(&user.id)));
         blobs.filter_map(|blob| history::number_in(&blob.body)).collect()
+    }
+
+    /// The attachments of which a node has blobs. Each has its owner, and a text with its name and these blobs' ranks.
+    pub fn attachments_on(&self, node: &Node) -> BTreeSet<(usize, String)> {
+        let describe = |(owner, id): &(usize, [u8; 32])| {
+            let attachment = MailboxKey::attachment(&self.users[*owner].key.public_key().0, id);
+            let ranks = Vec::from_iter(blobs_on(&node.volume(), attachment).iter().map(|blob| blob.position.rank));
+            (!ranks.is_empty()).then(|| (*owner, format!("{} of u{owner}, ranks {ranks:?}", hex::encode(&id[..3]))))
+        };
+        self.history.borrow().attachments.iter().filter_map(describe).collect()
     }
 
     /// Each stored message with its node.
@@ -41,8 +47,16 @@ impl World {
     /// Checks the stores for as long as the run lasts.
     pub async fn watch_stores(self: Rc<Self>) {
         let mut arrivals = vec![BTreeMap::<usize, Duration>::new(); self.nodes.len()];
+        let mut attachments = vec![BTreeSet::new(); self.nodes.len()];
         loop {
             tokio::time::sleep(INTERVAL).await;
+            for (node, known) in self.nodes.iter().zip(&mut attachments) {
+                let earlier = std::mem::replace(known, self.attachments_on(node));
+                for change @ (owner, parts) in known.symmetric_difference(&earlier) {
+                    let has = if known.contains(change) { "now has" } else { "no longer has" };
+                    trace::note(About::User(*owner), format_args!("{} {has} {parts}", node.name()));
+                }
+            }
             for (node, known) in self.nodes.iter().zip(&mut arrivals) {
                 let since = |number: usize| (number, known.get(&number).copied().unwrap_or_else(trace::now));
                 let present: BTreeMap<_, _> = self.messages_on(&node.volume()).into_iter().map(since).collect();
@@ -126,6 +140,14 @@ impl World {
     }
 }
 
-pub fn usage(node: &Node) -> Usage {
+/// No run puts more into one mailbox than fits into a page.
+fn blobs_on(volume: &Volume, mailbox: MailboxKey) -> Vec<StoredBlob> {
+    let limit = PageLimit { blobs: MAX_PAGE_BLOBS, bytes: MAX_PAGE_BLOB_BYTES };
+    let at = Moment { now: machine::wall_clock(), horizon: Millis(0) };
+    let page = volume.mailboxes.page(mailbox, None, limit, at).now_or_never().and_then(Result::ok);
+    page.unwrap_or_default().blobs
+}
+
+fn usage(node: &Node) -> Usage {
     node.volume().mailboxes.usage().now_or_never().and_then(Result::ok).unwrap_or_default()
 }

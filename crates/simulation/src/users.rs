@@ -16,7 +16,8 @@ use crate::world::{Session, World, has_faults, linger, random_time};
 
 /// A request without an answer so far.
 enum Request {
-    Blob(usize),
+    /// A message, and the one before it in its chain.
+    Blob(usize, Option<usize>),
     /// Its answer confirms the acknowledgments of these messages.
     Ping(Vec<usize>),
     Purge(usize),
@@ -123,14 +124,14 @@ impl<'a> Visit<'a> {
         self.world.users[self.user].session.take();
         self.open
             .into_values()
-            .filter_map(|it| if let Request::Blob(number) = it { Some(number) } else { None })
+            .filter_map(|it| if let Request::Blob(number, _) = it { Some(number) } else { None })
             .collect()
     }
 
     async fn stay(&mut self, unanswered: Vec<usize>, is_restless: bool) -> Option<()> {
         for number in unanswered.into_iter().filter(|_| rand::random()) {
             self.world.history.borrow_mut().messages[number].is_repeated = true;
-            self.send(number).await?;
+            self.send(number, None, None).await?;
         }
         let end = Instant::now() + random_time(500..=pick(&[3_000, 20_000, 70_000]));
         // Some clients acknowledge at once, some later, and some leave everything where it is.
@@ -180,10 +181,12 @@ impl<'a> Visit<'a> {
             }
             6..=9 if acknowledges => self.acknowledge().await,
             _ => {
-                let to = rand::random_range(0..plan.users);
+                let (to, is_chained, mut last) = (rand::random_range(0..plan.users), rand::random::<bool>(), None);
                 for _ in 0..pick(&[1, 1, 2, 4, 10]) {
                     let number = self.compose(to);
-                    self.send(number).await?;
+                    let chain = is_chained.then_some(if last.is_some() { "continue" } else { "start" });
+                    self.send(number, chain, last).await?;
+                    last = is_chained.then_some(number);
                 }
                 Some(())
             }
@@ -210,15 +213,16 @@ impl<'a> Visit<'a> {
         messages.len() - 1
     }
 
-    async fn send(&mut self, number: usize) -> Option<()> {
+    async fn send(&mut self, number: usize, chain: Option<&str>, follows: Option<usize>) -> Option<()> {
         let Message { from, to, bytes, .. } = self.world.history.borrow().messages[number];
         let (id, users, node) = (format!("m{number}"), &self.world.users, self.world.name(self.connection.node));
         trace::note(
             About::Message(number),
             format_args!("u{from} sends {id} of {bytes} bytes to u{to} through {node}"),
         );
-        self.open.insert(id.clone(), Request::Blob(number));
-        let payload = json!({ "type": "EncryptedUpdate", "recipient_id": users[to].id, "sender_id": users[from].id });
+        self.open.insert(id.clone(), Request::Blob(number, follows));
+        let (to, from) = (&users[to].id, &users[from].id);
+        let payload = json!({ "type": "EncryptedUpdate", "recipient_id": to, "sender_id": from, "chain": chain });
         self.connection.send(&id, payload, &history::contents(number, bytes)).await
     }
 
@@ -298,11 +302,12 @@ impl<'a> Visit<'a> {
         let answer = refusal.is_empty().then(|| Answer { time: trace::now(), node });
         let outcome = if refusal.is_empty() { "done" } else { refusal };
         match self.open.remove(id) {
-            Some(Request::Blob(number)) => {
+            Some(Request::Blob(number, follows)) => {
                 trace::note(About::Message(number), format_args!("{} answers {id}: {outcome}", world.name(node)));
                 if refusal == "node_full" {
                     world.check_full(node, number);
                 }
+                follows.filter(|_| answer.is_some()).into_iter().for_each(|last| world.check_chain(number, last));
                 let stored = &mut world.history.borrow_mut().messages[number].stored;
                 *stored = stored.or(answer);
             }

@@ -184,7 +184,7 @@ impl LossReport {
             live.insert(published.run.node, run);
         }
         self.ledger.observe(&live, &self.membership.absent_runs(), now);
-        for (to, at) in self.mailbox.take_departures() {
+        for (to, at) in self.mailbox.take_arrivals_elsewhere() {
             self.ledger.add_arrival(to.node, to.generation.0, at);
         }
         if let Some(damage) = self.disk.as_ref().and_then(|disk| disk.damage()).filter(|_| !self.has_unsaved_damage) {

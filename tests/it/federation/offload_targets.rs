@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use waystation::admin::proto::{DrainRequest, OffloadNowRequest};
 use waystation::cluster::federation_api::ClusterName;
+use waystation::cluster::proto::frame::Body;
 use waystation::mailbox::Goal;
 use waystation::platform::time::now;
 
@@ -27,7 +28,7 @@ use crate::support::offload::{
     HUGE_STORAGE, NO_REBALANCING, STORAGE, ZERO_THRESHOLD, acknowledge, blobs, fill, fill_for_one_offer, knows_of,
     numbers, read,
 };
-use crate::support::{TcpProxy, TestMailbox, TestNode, id, in_time, until, until_async};
+use crate::support::{TcpProxy, TestMailbox, TestNode, id, in_time, intercept, until, until_async};
 
 /// More than [`STORAGE`].
 const ROOMY: (&str, &str) = ("RELAY_MAX_STORAGE_BYTES", "16777216");
@@ -235,6 +236,22 @@ async fn a_blob_is_deleted_if_its_copy_at_the_target_expires_slightly_sooner() {
     let (us, eu) = repeated_after(0, &[]).await;
     until("one is left", || (blobs(&us), blobs(&eu)) == (0, 1)).await;
     counter_is(|| us.node().metrics.offload.blobs_sent.get(), 1).await;
+}
+
+#[tokio::test]
+async fn a_neighbour_hears_of_an_offloaded_blob_before_its_region_has_deleted_it() {
+    let regions = federated_clusters_with(&[1, 2], &[], &[vec![STORAGE, ZERO_THRESHOLD], vec![HUGE_STORAGE]]).await;
+    let (us, told) = (&regions[0][0], [(); 2].map(|()| Arc::new(AtomicUsize::default())));
+    for (node, told) in regions[1].iter().zip(told.clone()) {
+        intercept::watch(node, &node.node().cluster.services.mailbox, move |body, _| {
+            told.fetch_add(matches!(body, Body::MailCopies(it) if it.arrival_ms > 0).into(), Ordering::Relaxed);
+        });
+    }
+    fill(us, 0, 1).await;
+    until("it has moved", || blobs(us) == 0).await;
+    for (node, told) in regions[1].iter().zip(told) {
+        assert_eq!(blobs(node) == 0, told.load(Ordering::Relaxed) > 0);
+    }
 }
 
 #[apply(on_both_backends)]

@@ -65,6 +65,27 @@ async fn a_refusal_stops_the_chain_of_its_own_mailbox_until_that_starts_again() 
     assert_eq!(blobs[1..], [b"d", b"e", b"f"]);
 }
 
+#[apply(on_both_backends)]
+#[tokio::test]
+async fn short_blobs_that_are_on_their_way_do_not_pass_a_refused_one_of_their_chain() {
+    let node = TestNode::start(&[("RELAY_MAX_STORAGE_PER_USER", "400000"), ("RELAY_RATE_LIMIT", "10000")]).await;
+    let mut sender = Application::idle(node.public, handshake(&id('a'))).await;
+    let chained = with(update(&member(0)), json!({"chain": "continue"}));
+    for number in 0..100_u8 {
+        sender.send("m".repeat(1 + usize::from(number)).as_str(), &chained, &contents(number)).await;
+    }
+    for number in 0..100_u8 {
+        let expected = ["Stored", "sender_share", "out_of_order"][usize::from(number.clamp(49, 51) - 49)];
+        assert_eq!(answers(&mut sender, &"m".repeat(1 + usize::from(number))).await, expected, "{number}");
+    }
+    let (blobs, _) = Application::open(node.public, handshake(&member(0))).await.backlog().await;
+    assert_eq!(blobs, Vec::from_iter((0..50).map(contents)));
+
+    fn contents(number: u8) -> Vec<u8> {
+        vec![number; if number == 50 { 200_000 } else { 10 }]
+    }
+}
+
 #[tokio::test]
 async fn a_frame_counts_once_for_its_client_and_each_copy_counts_for_the_address() {
     let settings = [("RELAY_RATE_LIMIT", "3"), ("RELAY_ADDRESS_RATE_LIMIT", "5")];

@@ -1,14 +1,16 @@
-//! A client without a key proof must not delete the blobs of a bound name by a purge or an acknowledgment, even if its
-//! own node has not seen the key binding yet.
+//! A client without a key proof must neither read the blobs of a bound name, nor delete them by a purge or an
+//! acknowledgment, even if its own node has not seen the key binding yet.
 
 use serde_json::json;
 use waystation::cluster::proto::{MailAck, MailAuthor, MailPurge, frame::Body};
 use waystation::domain::mailbox::{BlobId, MailboxKey};
 use waystation::platform::time::now;
 
+use crate::support::application::{Application, handshake};
 use crate::support::cluster::{heal, split};
 use crate::support::fake_federation::FakeFederation;
 use crate::support::federation::two_clusters;
+use crate::support::intercept::{self, Verdict};
 use crate::support::mailbox::{proof, proven_id, with};
 use crate::support::offload::{HUGE_STORAGE, STORAGE, ZERO_THRESHOLD, blobs};
 use crate::support::{TIMEOUT, TestMailbox, TestNode, id, until, until_async};
@@ -47,6 +49,24 @@ async fn an_acknowledgment_without_a_proof_ends_with_the_split() {
     stranger.settle().await;
     assert_eq!(nodes[0].node().metrics.mailbox.tombstones_written.get(), 1);
     the_owner_gets_its_blob_after_the_healing(&nodes).await;
+}
+
+#[tokio::test]
+async fn a_store_gives_no_blob_to_a_stranger_whose_node_lacks_the_binding() {
+    let nodes = TestNode::cluster(2, &[]).await;
+    let _stranger = Application::idle(nodes[0].public, handshake(&proven_id(1))).await;
+    for node in &nodes {
+        intercept::frames(node, &node.node().cluster.services.cluster, |_, body| match body {
+            Body::Claim(_) | Body::Bound(_) | Body::BindingsSpread(_) | Body::BindingQuery(_) => Verdict::Lose,
+            _ => Verdict::Pass,
+        });
+    }
+    let mut sender = Application::idle(nodes[1].public, with(handshake(&id('a')), json!({"to_keys": true}))).await;
+    sender.store("m", &proven_id(1), b"x").await;
+    let metrics = &nodes[0].node().metrics.mailbox;
+    until("the stranger's node has tried", || metrics.failed_pulls.get() + metrics.delivered.get() > 0).await;
+    assert_eq!(metrics.delivered.get(), 0);
+    TestMailbox::proven(nodes[1].public, 1).await.expect_blob(b"x").await;
 }
 
 #[tokio::test]

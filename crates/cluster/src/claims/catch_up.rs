@@ -107,7 +107,8 @@ impl Claims {
     }
 
     /// Whether this store has all bindings of its cluster, except for those that are spreading just now.
-    pub(crate) fn has_all(&self) -> bool {
+    #[must_use]
+    pub fn has_all(&self) -> bool {
         if self.awaits_only_regions() {
             return true;
         }

@@ -94,6 +94,19 @@ impl Attachments {
         listed.map_err(|error| self.context.record_refused("attachment", &error))
     }
 
+    /// Deletes a blob that was stored after the withdrawal of its attachment, and then fails. Such a blob was still on
+    /// its way, usually on a connection that its client has left.
+    pub async fn delete_if_withdrawn(&self, attachment: MailboxKey) -> Result<(), BlobRefusal> {
+        let (subject, failed) =
+            (Subject::Mailbox(attachment), |error| self.context.record_refused("attachment", &error));
+        self.purges.until_applied(&[subject]).await;
+        if self.purges.latest(subject, |_| true).await.map_err(failed)?.is_none() {
+            return Ok(());
+        }
+        self.store.purge_all(attachment).await.map_err(failed)?;
+        Err(BlobRefusal::NotFound)
+    }
+
     /// Applies an attachment's withdrawal and its owner's erasure, in case this store has missed them.
     pub async fn learn_purges(&self, attachment: MailboxKey, owner: &[u8; 32]) -> Result<(), BlobRefusal> {
         let owner = hex::encode(owner);

@@ -13,7 +13,7 @@ use super::{Connections, Request};
 use crate::attachments::{MAX_RECIPIENTS, Manifest, blob};
 use crate::purges::{PurgeError, Subject};
 use crate::refusal::BlobRefusal;
-use crate::session::{Outcome, Session, Turn};
+use crate::session::{Chained, Outcome, Session, Turn};
 use waystation_domain::mailbox::attachment::{MANIFEST_RANK, MAX_CHUNKS};
 use waystation_domain::mailbox::{MailboxKey, MessageKey, Quota};
 use waystation_platform::time;
@@ -38,9 +38,14 @@ const PARALLEL_FETCHES: usize = 8;
 const MAX_DOWNLOADS: usize = 16;
 
 impl Connections {
-    pub(super) fn store_chunk(self: &Arc<Self>, request: Request<'_>, chunk: AttachmentStore) {
+    pub(super) fn store_chunk(
+        self: &Arc<Self>,
+        request: Request<'_>,
+        chunk: AttachmentStore,
+        chained: Option<Chained>,
+    ) {
         self.with_key(request, false, |this, session, owner, turn| async move {
-            let AttachmentStore { attachment_id, index, ttl_secs, ciphertext } = chunk;
+            let AttachmentStore { attachment_id, index, ttl_secs, ciphertext, .. } = chunk;
             let limit = this.context.terms.load().attachment_bytes;
             if limit == 0 {
                 return Err(BlobRefusal::AttachmentsOff);
@@ -54,7 +59,13 @@ impl Connections {
             let quota = limit + limit / 16 + MAX_CHUNK_BYTES as u64;
             let attachment = MailboxKey::attachment(&owner, &attachment_id);
             let chunk = blob(attachment, index + 1, session.sender, ciphertext, this.attachment_lifetime(ttl_secs));
-            this.put_in_attachment(&session, chunk, Some(quota), turn).await
+            // A database keeps the order of puts only within one attachment.
+            if index == 0 && chained.is_some() {
+                turn.prepare(turn.wait()).await;
+            }
+            this.put_in_attachment(&session, chunk, Some(quota), turn.in_chain(chained.as_ref())).await?;
+            chained.into_iter().for_each(Chained::stored);
+            Ok(())
         });
     }
 
@@ -99,7 +110,8 @@ impl Connections {
             // Nothing is stored if the blob has a tombstone.
             put => put?.ok_or(BlobRefusal::NotFound)?,
         };
-        self.attachments.list(stored.mailbox).await
+        self.attachments.list(stored.mailbox).await?;
+        self.attachments.delete_if_withdrawn(stored.mailbox).await
     }
 
     pub(super) fn release_attachment(self: &Arc<Self>, request: Request<'_>, release: AttachmentRelease) {

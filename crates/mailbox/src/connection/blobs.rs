@@ -122,12 +122,11 @@ impl Connections {
     /// Stores a blob and returns the answer for its sender. A chained blob is refused if its predecessor was not
     /// stored. The caller must have called [`Session::hold_receipts`] for the blob.
     pub(super) async fn store_in_turn(&self, session: &Session, mut upload: Upload, turn: Turn) -> Outcome {
-        let put = if upload.is_gone {
+        let turn = turn.in_chain(upload.chained.as_ref());
+        let mut put = if upload.is_gone {
             Err(BlobRefusal::RecipientGone)
-        } else if let Some(chained) = &mut upload.chained
-            && !turn.prepare(chained.is_intact()).await
-        {
-            Err(BlobRefusal::OutOfOrder)
+        } else if let Err(why) = turn.check_chain() {
+            Err(why)
         } else if let Some(binding) = upload.binding.take()
             && let Err(why) = turn.prepare(binding).await
         {
@@ -135,6 +134,9 @@ impl Connections {
         } else {
             self.put(session.who.origin(), upload.blob, upload.wakes, upload.quota, upload.begun, turn).await
         };
+        if let Ok(Some(Announcement { inline: Some(inline), .. })) = &mut put {
+            inline.is_for_key = session.who.to_keys;
+        }
         if let Some(chained) = upload.chained.filter(|_| put.is_ok()) {
             chained.stored();
         }

@@ -46,7 +46,7 @@ use super::push::WebPush;
 use super::recipients::Recipients;
 use super::refusal::{FrameRefusal, HandshakeRefusal};
 use super::refused_senders::RefusedSenders;
-use super::session::{Chained, Channel, MailboxKind, Outcome, Pipeline, Session};
+use super::session::{CHUNKS, Chained, Channel, MailboxKind, Outcome, Pipeline, Session};
 use super::{MAX_NAME_BYTES, OVERSIZE_FACTOR};
 use waystation_crypto::ed25519::PublicKey;
 use waystation_crypto::noise::Responder;
@@ -381,6 +381,7 @@ impl Connections {
         let mut request = Request { session, pipeline, throttle, id: &message.message_id, bytes };
         let chained = match &message.payload {
             ClientPayload::EncryptedUpdate(update) => request.chain(&update.recipient_id, update.chain),
+            ClientPayload::AttachmentStore(chunk) => chunk.chain.map(|it| request.pipeline.chains.append(CHUNKS, it)),
             _ => None,
         };
         // The other clients have waited for both.
@@ -414,7 +415,7 @@ impl Connections {
             ClientPayload::AllowSender(sender) => self.allow_sender(request, &sender),
             ClientPayload::ListRefusedSenders(_) => self.list_refused_senders(request),
             ClientPayload::RoomQuery(query) => self.room_query(request, &query),
-            ClientPayload::AttachmentStore(chunk) => self.store_chunk(request, chunk),
+            ClientPayload::AttachmentStore(chunk) => self.store_chunk(request, chunk, chained),
             ClientPayload::AttachmentFinish(finish) => self.finish_attachment(request, finish),
             ClientPayload::AttachmentFetch(fetch) if session.channel.extensions.raw => self.fetch_chunk(request, fetch),
             ClientPayload::AttachmentRelease(release) => self.release_attachment(request, release),

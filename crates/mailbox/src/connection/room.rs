@@ -188,6 +188,7 @@ impl Room {
         turn: &Turn,
     ) -> Result<Option<(Put, Option<Tail>)>, BlobRefusal> {
         let Parts { context, store, senders, .. } = &self.parts;
+        turn.check_chain()?;
         let share = senders.share(wanted.sender, &wanted.origin, wanted.charge, true);
         if !share.is_sure() || !self.begin(wanted) {
             return Ok(None);
@@ -202,6 +203,7 @@ impl Room {
     async fn put_by_counts(&self, wanted: &Wanted, blob: &NewBlob, turn: &Turn) -> Result<Put, BlobRefusal> {
         let Parts { context, store, .. } = &self.parts;
         turn.wait().await;
+        turn.check_chain()?;
         // The repeat of a stored message needs no room.
         let probe = store.blobs.put(NewBlob { body: Bytes::new(), ..blob.clone() }, PROBE, context.moment()).await;
         if let known @ (Put::Duplicate(_) | Put::Tombstone) = probe.map_err(|error| self.failed(error))? {

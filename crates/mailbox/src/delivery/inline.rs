@@ -9,7 +9,8 @@ use std::sync::Arc;
 use super::holders::{Marks, is_fresh};
 use super::memory::admit_inline;
 use super::{Delivery, Recipient, Stop};
-use crate::session::{Holder, Inline, Location, MailboxKind};
+use crate::author;
+use crate::session::{Holder, Inline, Location, MailboxKind, Session};
 use waystation_domain::mailbox::MailboxKey;
 use waystation_platform::time;
 use waystation_store::StoredBlob;
@@ -35,13 +36,22 @@ impl Delivery {
                 return self.wake_all(mailbox, location, Some(inline.blob.position), false);
             }
             // Do not give the blob to a session that will not deliver it, or it would stay in memory.
-            let reads = !session.who.send_only && session.may_read_now(MailboxKind::Blobs);
+            let reads = !session.who.send_only
+                && session.may_read_now(MailboxKind::Blobs)
+                && (location.is_none() || self.is_sure_of_owner(&session, inline));
             match admit_inline(&session, inline).filter(|_| reads) {
                 Some(inline) => session.delivery.lock().add_inline(location, &inline),
                 None => drop(session.delivery.lock().add_holder(location, MailboxKind::Blobs)),
             }
             self.wake(&session);
         }
+    }
+
+    /// Whether the holder of an inline blob would give it to this session too. The holder may have a binding that has
+    /// not arrived here yet, which it checks only when it is asked for a page.
+    fn is_sure_of_owner(&self, session: &Session, inline: &Inline) -> bool {
+        author::is_beyond_doubt(session, MailboxKind::Blobs)
+            || (!inline.is_for_key && self.context.cluster.claims.has_all())
     }
 
     /// Delivers the session's inline blobs if no other blob has to come first. Otherwise drops them, and marks their

@@ -44,8 +44,8 @@ pub struct Moves {
     pub departed: AtomicU64,
     /// When this node last wrote the record that [`LocalStore::has_offloaded_blobs`] reads.
     offloads_noted: AtomicU64,
-    /// See [`MailboxService::take_departures`](crate::MailboxService::take_departures).
-    pub departures: Mutex<BTreeMap<NodeRun, Millis>>,
+    /// See [`MailboxService::take_arrivals_elsewhere`](crate::MailboxService::take_arrivals_elsewhere).
+    pub arrivals_elsewhere: Mutex<BTreeMap<NodeRun, Millis>>,
 }
 
 impl Default for Moves {
@@ -57,7 +57,7 @@ impl Default for Moves {
             arrived: AtomicU64::default(),
             departed: AtomicU64::default(),
             offloads_noted: AtomicU64::default(),
-            departures: Mutex::default(),
+            arrivals_elsewhere: Mutex::default(),
         }
     }
 }

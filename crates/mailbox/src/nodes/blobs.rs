@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::callers::blob_bytes;
 use super::{ClockOffset, Nodes, Remote, convert};
+use crate::author;
 use crate::session::{Holder, Inline, Pulled, Session};
 use crate::span::{self, Timer};
 use waystation_cluster::links::LinkRefused;
@@ -130,9 +131,10 @@ impl Nodes {
     /// Reads a page of a mailbox from another holder.
     pub async fn pull(&self, session: &Session, holder: Holder, request: PullRequest) -> Result<Pulled, Unreadable> {
         let (from, store) = self.readable_holder(session, holder).ok_or(Unreadable)?;
+        let kind = session.kind_of(&convert::mailbox_from(&request.mailbox).ok_or(Unreadable)?);
         let (timer, sent) = (Timer::start(), time::now());
         let begun = Instant::now();
-        let page = self.ask_for_page(&from, &store, request).await;
+        let page = self.ask_for_page(&from, &store, PullRequest { reader: author::of(session, kind), ..request }).await;
         if let Remote::Cluster(cluster) = &from {
             self.page_sizes.record(cluster, page.as_ref().map_or(0, blob_bytes), begun.elapsed());
         }

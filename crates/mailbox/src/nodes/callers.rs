@@ -166,7 +166,7 @@ fn blob_to_inline(front: &PullPage, waiting: &MailWaiting) -> Option<MailAttache
         None => 0,
     };
     let blob = &front.blobs[index];
-    Some(MailAttached { header: blob.header.clone(), body: blob.body.clone(), follows })
+    Some(MailAttached { header: blob.header.clone(), body: blob.body.clone(), follows, is_for_key: false })
 }
 
 /// Truncates a page to at most `most` bytes. Returns `None` if even its first blob is larger.

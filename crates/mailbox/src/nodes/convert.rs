@@ -74,17 +74,18 @@ pub fn known_request(of: MailboxKey, keys: &[MessageKey]) -> Body {
     Body::MailKnown(MailKnown { mailbox: mailbox(&of), messages: messages(keys), ..MailKnown::default() })
 }
 
-pub fn inline(Inline { blob, follows }: Inline) -> MailAttached {
-    MailAttached { header: blob.header, body: blob.body, follows: follows.get() }
+pub fn inline(Inline { blob, follows, is_for_key }: Inline) -> MailAttached {
+    MailAttached { header: blob.header, body: blob.body, follows: follows.get(), is_for_key }
 }
 
 /// Decodes an inline blob. Its bytes are slices of a whole batch of frames, so a short blob is copied out, or a slow
 /// recipient would keep the whole batch in memory.
-pub fn inline_from(MailAttached { header, body, follows }: MailAttached, place: &MailPlace) -> Option<Inline> {
+pub fn inline_from(attached: MailAttached, place: &MailPlace) -> Option<Inline> {
     const SHORT_BYTES: usize = 128 << 10;
+    let MailAttached { header, body, follows, is_for_key } = attached;
     let body = if body.len() < SHORT_BYTES { Bytes::copy_from_slice(&body) } else { body };
     let blob = StoredBlob { position: position_from(place)?, header: Bytes::copy_from_slice(&header), body };
-    Some(Inline { blob, follows: Stamp::new(follows)? })
+    Some(Inline { blob, follows: Stamp::new(follows)?, is_for_key })
 }
 
 #[cfg(test)]

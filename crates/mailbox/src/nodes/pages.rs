@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use super::MIN_PAGE_BYTES;
 use super::{NODE_TIMEOUT, Nodes, convert};
+use crate::author;
 use crate::local_store::Target;
 use crate::span::{self, Timer};
 use waystation_cluster::proto::{MailMove, PullPage, PullRequest};
@@ -32,31 +33,36 @@ impl Nodes {
         }
         let Some(store) = store.filter(|store| **store != self.context.cluster.store) else {
             let page = self.context.cluster.unless_stalled(self.answer_pull(&request)).await;
-            return page.map_err(|stalled| stalled.to_string())?.map_err(|error| error.to_string());
+            let page = page.map_err(|stalled| stalled.to_string())?.map_err(|error| error.to_string())?;
+            return page.ok_or_else(|| "another key owns that mailbox".to_owned());
         };
         let run = self.node_of(store).ok_or_else(|| "that node is gone".to_owned())?;
         self.context.cluster.links.pull(&run, request, NODE_TIMEOUT).await.map_err(|error| error.to_string())
     }
 
-    /// Answers a request for a page of a mailbox, or for blobs by position.
-    async fn answer_pull(&self, request: &PullRequest) -> Result<PullPage, StoreError> {
-        let Some(mailbox) = convert::mailbox_from(&request.mailbox) else { return Ok(PullPage::default()) };
+    /// Answers a request for a page of a mailbox, or for blobs by position. Returns `None` if the request is void.
+    async fn answer_pull(&self, request: &PullRequest) -> Result<Option<PullPage>, StoreError> {
+        let Some(mailbox) = convert::mailbox_from(&request.mailbox) else { return Ok(Some(PullPage::default())) };
         let timer = Timer::start();
         let page = match request.at.is_empty() {
             true => self.read_page(mailbox, request).await?,
             false => self.read_positions(mailbox, request).await?,
         };
+        // The bindings are read after the page, so they include those that were stored for its blobs.
+        if !page.blobs.is_empty() && author::is_void(&self.context, request.reader.as_ref()).await? {
+            return Ok(None);
+        }
         span::read(timer, &page.blobs);
         let moved_to = self.moves_of(mailbox).await?;
         let cluster = &self.context.cluster;
-        Ok(PullPage {
+        Ok(Some(PullPage {
             is_in_doubt: !page.more && cluster.roll.now().in_doubt.contains(&Target::Store(cluster.store.clone())),
             blobs: page.blobs.into_iter().map(convert::blob).collect(),
             more: page.more,
             now_ms: time::now().0,
             moved_to,
             orders_receipts: ORDERS_RECEIPTS,
-        })
+        }))
     }
 
     /// Returns the live stores to which blobs of a mailbox have recently moved from this node's store. Call this after

@@ -39,6 +39,7 @@ impl Offload {
             of.into_iter().enumerate().filter_map(|(number, message)| Some((number, message?))).unzip();
         for (numbers, messages) in numbers.chunks(MAX_MESSAGES).zip(messages.chunks(MAX_MESSAGES)) {
             let copies = MailCopies {
+                arrival_ms: 0,
                 mailboxes: messages.iter().flat_map(|(mailbox, _)| mailbox.0).collect(),
                 messages: messages.iter().map(|(_, message)| convert::message(*message)).collect(),
             };
@@ -56,8 +57,9 @@ impl Offload {
     pub async fn copies_in_cluster(&self, asked: MailKnown) -> Result<reply::Body, StoreError> {
         let of = convert::mailboxes_from(&asked.mailboxes).zip(convert::messages_from(&asked.messages));
         let mut existing = self.existing_copies(of.take(MAX_MESSAGES).map(Some)).await.into_iter();
-        let mut answer =
-            self.answer_copies(&MailCopies { mailboxes: asked.mailboxes, messages: asked.messages }).await?;
+        let mut answer = self
+            .answer_copies(&MailCopies { mailboxes: asked.mailboxes, messages: asked.messages, arrival_ms: 0 })
+            .await?;
         if let reply::Body::MailStandings(here) = &mut answer {
             here.standings.iter_mut().for_each(|it| it.done |= existing.next() == Some(ExistingCopies::Acknowledged));
         }

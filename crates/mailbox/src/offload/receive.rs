@@ -13,7 +13,8 @@ use crate::nodes::convert;
 use crate::purges::Subject;
 use crate::span::Timer;
 use waystation_cluster::index::Topic;
-use waystation_cluster::proto::{MailMoveOutcome, MailMoved, MailMoving};
+use waystation_cluster::proto::{MailCopies, MailMoveOutcome, MailMoved, MailMoving, frame::Body};
+use waystation_cluster::roll::Whom;
 use waystation_domain::clock::Millis;
 use waystation_domain::mailbox::{BlobId, BlobPosition, MailboxKey, Quota, QuotaExceeded, Stamp, Usage, charge};
 use waystation_domain::offload::{StorageCapacity, expiry_tolerance};
@@ -88,7 +89,7 @@ impl Offload {
                 vec![(MailMoveOutcome::Failed, None); ids.len()]
             }
         };
-        let metrics = &self.context.metrics.offload;
+        let (metrics, arrival_ms) = (&self.context.metrics.offload, time::now().0);
         let answers: Vec<_> = ids
             .into_iter()
             .zip(outcomes)
@@ -102,6 +103,11 @@ impl Offload {
                 MailMoved { id, outcome: outcome.into(), there }
             })
             .collect();
+        // This node's disk may die a moment after the other cluster has deleted its copies. Only a neighbour could then
+        // tell that a backup lacks them.
+        if !from.is_near() && answers.iter().any(|answer| answer.outcome() == MailMoveOutcome::Taken) {
+            self.nodes.ask_all(Whom::Stores, &Body::MailCopies(MailCopies { arrival_ms, ..Default::default() })).await;
+        }
         if let Some((timer, moving)) = traced {
             span::received(timer, &moving, &answers);
         }
@@ -121,6 +127,10 @@ impl Offload {
                  RELAY_POSTGRES_SCHEMA of its own"
             );
             return Ok(vec![(MailMoveOutcome::Closed, None); moving.len()]);
+        }
+        // A store that lacks the bindings of these blobs would give them to anybody.
+        if from == Origin::Node && !self.context.cluster.claims.has_all() {
+            return Ok(vec![(MailMoveOutcome::Full, None); moving.len()]);
         }
         // These blobs keep the timestamps of another clock, so a purge that this store learnt later might hit them wrongly.
         let subjects = moving.iter().filter_map(|blob| convert::mailbox_from(&blob.mailbox).map(Subject::Mailbox));

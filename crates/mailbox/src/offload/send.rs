@@ -173,7 +173,7 @@ impl Offload {
         let taken = blobs.iter().zip(&answers).filter(|(_, answer)| answer.outcome() == MailMoveOutcome::Taken);
         for (blob, _) in taken {
             self.store.moves.add(blob.mailbox, store);
-            self.store.moves.departures.lock().extend(begun_there.iter().map(|at| (node.clone(), *at)));
+            self.store.moves.arrivals_elsewhere.lock().extend(begun_there.iter().map(|at| (node.clone(), *at)));
         }
         answers
     }

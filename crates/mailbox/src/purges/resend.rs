@@ -43,6 +43,9 @@ const LEARN_DELAY: Duration = Duration::from_millis(50);
 /// How long a node that has been declared dead waits for the others, if it has lost all of them.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// How long it waits if it sees some of them, but has no link.
+const RELINK_TIMEOUT: Duration = Duration::from_secs(15);
+
 /// The other side of a comparison of purges.
 struct Exchange<'a> {
     purges: &'a Arc<Purges>,
@@ -130,33 +133,43 @@ impl Purges {
     }
 
     async fn learn_from_nodes(self: &Arc<Self>, subjects: &[Subject<'_>]) -> bool {
-        let stores = self.nodes.other_stores();
-        if stores.is_empty() {
-            let declared_dead_at = self.context.cluster.view.borrow().declared_dead_at;
-            return !self.awaits_others(declared_dead_at, time::monotonic());
-        }
-        let is_open = |node: &NodeRun| !self.nodes.pending.has_purges_of(node).load(Ordering::Relaxed);
+        let (stores, declared_dead_at) = (self.nodes.other_stores(), self.context.cluster.nodes().declared_dead_at);
+        // What this node has heard before it was declared dead says nothing about the time since.
+        let is_behind = self.awaits_others(declared_dead_at, time::monotonic());
+        let is_open = |node: &NodeRun| is_behind || !self.nodes.pending.has_purges_of(node).load(Ordering::Relaxed);
         let has_one = AtomicBool::new(stores.iter().any(|(_, node)| !is_open(node)));
         let open = stores.iter().filter(|(_, node)| is_open(node));
-        let learnt = open.map(|(store, _)| Box::pin(self.learn_from(store, subjects, &has_one))).collect::<Vec<_>>();
-        !join_all(learnt).await.contains(&false)
+        let learnt = open.map(|(store, _)| Box::pin(self.learn_from(store, subjects, &is_open, &has_one)));
+        !join_all(learnt.collect::<Vec<_>>()).await.contains(&false) && (!is_behind || has_one.into_inner())
     }
 
-    /// Whether a node that sees no other store must wait for one. The nodes that have declared it dead were alive, and
-    /// have served purges without it. If it does not hear them now, that is probably because it is short of CPU time.
+    /// Whether this node must hear from another store, even if it has no link to any. The nodes that have declared it
+    /// dead were alive, and have served purges without it. If it does not hear them now, that is probably because it is
+    /// short of CPU time.
     pub(super) fn awaits_others(&self, declared_dead_at: Option<Millis>, now: Millis) -> bool {
-        let is_open = |at: Millis| at.0 > self.compared_at.load(Ordering::Relaxed) && now.since(at) < REJOIN_TIMEOUT;
-        declared_dead_at.is_some_and(is_open) && !self.context.cluster.roll.now().absent.is_empty()
+        let Some(at) = declared_dead_at.filter(|at| at.0 > self.compared_at.load(Ordering::Relaxed)) else {
+            return false;
+        };
+        match self.nodes.other_stores().is_empty() {
+            true => now.since(at) < REJOIN_TIMEOUT && !self.context.cluster.roll.now().absent.is_empty(),
+            false => now.since(at) < RELINK_TIMEOUT,
+        }
     }
 
-    /// Waits for one store's purges. A silent node may only be slow, so it is left out only if this store `has_one`
-    /// other node's purges, which include those that the silent one has passed on.
-    async fn learn_from(self: &Arc<Self>, store: &StoreId, subjects: &[Subject<'_>], has_one: &AtomicBool) -> bool {
+    /// Waits for one store's purges, while its node `is_open`. A silent node may only be slow, so it is left out only
+    /// if this store `has_one` other node's purges, which include those that the silent one has passed on.
+    async fn learn_from(
+        self: &Arc<Self>,
+        store: &StoreId,
+        subjects: &[Subject<'_>],
+        is_open: &(dyn Fn(&NodeRun) -> bool + Sync),
+        has_one: &AtomicBool,
+    ) -> bool {
         let (cluster, deadline) = (&self.context.cluster, Instant::now() + LEARN_TIMEOUT);
         let is_open = |node: &NodeRun| {
             let is_out =
                 cluster.links.is_unlinked(node) || (has_one.load(Ordering::Relaxed) && cluster.links.is_silent(node));
-            !is_out && !self.nodes.pending.has_purges_of(node).load(Ordering::Relaxed)
+            !is_out && is_open(node)
         };
         while let Some(node) = self.nodes.node_of(store).filter(is_open).map(Remote::Node) {
             if Instant::now() >= deadline {

@@ -8,13 +8,16 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, OptionFuture};
 
 use super::*;
-use crate::context::tests::{bind, context};
+use crate::context::tests::{bind, context, context_in};
 use crate::nodes::convert;
 use crate::parts::Parts;
+use waystation_cluster::Cluster;
 use waystation_cluster::purges::PurgeHandler;
 use waystation_cluster::roll::Expected;
 use waystation_domain::mailbox::attachment::OwnerHash;
 use waystation_domain::mailbox::{MessageKey, Quota, SenderKey};
+use waystation_observe::metrics::Metrics;
+use waystation_runtime::supervisor::Supervisor;
 use waystation_store::testing::Hooks;
 use waystation_store::{Mailboxes, MemoryMailboxes, MemoryRecords, Moment, NewBlob, Put, RecordKind, Records};
 
@@ -274,4 +277,13 @@ async fn a_node_that_was_declared_dead_waits_a_minute_for_the_others_unless_it_h
     assert_eq!([waits_after(59), waits_after(60), purges.awaits_others(None, Millis(0))], [true, false, false]);
     purges.compared_at.store(1_000, Ordering::Relaxed);
     assert!(!waits_after(0));
+}
+
+#[tokio::test]
+async fn a_node_that_was_declared_dead_also_waits_for_others_to_which_it_has_no_link_yet() {
+    let (cluster, _) = Cluster::with_silent_node().await;
+    let (blobs, records) = crate::connection::tests::memory();
+    let Parts { purges, .. } = Parts::new(context_in(cluster, Metrics::new(), Supervisor::new()), &blobs, &records);
+    let waits_after = |seconds: u64| purges.awaits_others(Some(Millis(1_000)), Millis(1_000 + seconds * 1_000));
+    assert_eq!([14, 15].map(waits_after), [true, false]);
 }

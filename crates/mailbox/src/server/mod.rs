@@ -31,6 +31,7 @@ use waystation_cluster::proto::{
     PullPage, PullRequest, frame::Body, reply,
 };
 use waystation_cluster::view::View;
+use waystation_domain::clock::Millis;
 use waystation_domain::ids::{NodeRun, StoreId};
 use waystation_domain::mailbox::{MailboxKey, MessageKey};
 use waystation_domain::previous_release::CONVERTS_PURGES;
@@ -85,6 +86,10 @@ impl FrameHandler for Handler {
             Body::MailNotice(notice) => {
                 self.0.nodes.send_receipt_here(&notice);
                 self.0.nodes.send_receipt_to_callers(&notice);
+            }
+            Body::MailCopies(copies) if copies.arrival_ms > 0 => {
+                self.0.store.moves.arrivals_elsewhere.lock().insert(from.clone(), Millis(copies.arrival_ms));
+                links.reply(from, ask, done(0));
             }
             body => {
                 let (this, from) = (self.0.clone(), from.clone());

@@ -97,11 +97,11 @@ impl MailboxService {
         self.inner.parts.store.moves.arrived.load(Ordering::Relaxed)
     }
 
-    /// Returns the nodes that have accepted blobs of this one since the last call, each with the time on its own clock
-    /// at which the last of these transfers began.
+    /// Returns the other nodes that have accepted blobs of this one or of another cluster since the last call, each with
+    /// the time of the last transfer on its own clock.
     #[must_use]
-    pub fn take_departures(&self) -> BTreeMap<NodeRun, Millis> {
-        std::mem::take(&mut *self.inner.parts.store.moves.departures.lock())
+    pub fn take_arrivals_elsewhere(&self) -> BTreeMap<NodeRun, Millis> {
+        std::mem::take(&mut *self.inner.parts.store.moves.arrivals_elsewhere.lock())
     }
 
     /// Waits for the blobs that others are moving or posting here, deletes expired ones, and returns how many are left.

@@ -18,6 +18,8 @@ pub struct Inline {
     /// An upper bound on the stamps of all earlier blobs in the same mailbox and store. If a session's cursor has
     /// reached this stamp, the session can deliver the blob without skipping any other.
     pub follows: Stamp,
+    /// Whether it was written to a key, so that only a session which has proven that key may get it.
+    pub is_for_key: bool,
 }
 
 impl Inline {
@@ -25,7 +27,8 @@ impl Inline {
     /// the blob or the mailbox's earlier contents exceed [`MAX_INLINE`].
     pub fn behind(tail: Tail, blob: StoredBlob) -> Option<Self> {
         let has_caught_up = tail.usage.blobs < MAX_INLINE.blobs as u64 && tail.usage.bytes < MAX_INLINE.bytes as u64;
-        (has_caught_up && blob.body.len() <= MAX_INLINE.bytes).then_some(Self { blob, follows: tail.stamp })
+        let is_small = blob.body.len() <= MAX_INLINE.bytes;
+        (has_caught_up && is_small).then_some(Self { blob, follows: tail.stamp, is_for_key: false })
     }
 }
 
@@ -55,7 +58,7 @@ impl InlineBlobs {
         self.0.sort_by_key(|(_, inline)| inline.blob.position);
         let mut batch: Vec<(Holder, StoredBlob)> = Vec::with_capacity(self.0.len());
         let mut is_gapless = true;
-        for (holder, Inline { blob, follows }) in self.0 {
+        for (holder, Inline { blob, follows, .. }) in self.0 {
             let last = batch.iter().rfind(|(other, _)| *other == holder).map(|(_, last)| last.position);
             let cursor = last.or_else(|| cursor_of(holder));
             if cursor < Some(blob.position) {
@@ -76,7 +79,7 @@ mod tests {
         let id = BlobId::new(Stamp::new(stamp).unwrap(), MessageKey::of("s", "r", "m"));
         let blob =
             StoredBlob { position: BlobPosition { rank: 0, id }, header: "".into(), body: vec![0; bytes].into() };
-        Inline { blob, follows: Stamp::new(follows).unwrap() }
+        Inline { blob, follows: Stamp::new(follows).unwrap(), is_for_key: false }
     }
 
     /// Buffers blobs, each given as its `follows` and its own stamp, and takes those after a cursor at stamp 2.

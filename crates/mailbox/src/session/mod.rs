@@ -39,7 +39,7 @@ use waystation_wire::vauchi::handshake::Handshake;
 
 use access_state::AccessState;
 pub use ack_queue::{AckQueue, PendingAck, QueuedAck};
-pub use chains::Chained;
+pub use chains::{CHUNKS, Chained};
 pub use channel::{Channel, acknowledgment, frame, frame_as, handshake_ack, random_id};
 pub use cursors::{DeliveryState, QueuedMarks};
 use elsewhere::Elsewhere;

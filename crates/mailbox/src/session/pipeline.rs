@@ -22,7 +22,8 @@ use tokio::sync::Notify;
 
 use super::Inline;
 use super::background::Background;
-use super::chains::Chains;
+use super::chains::{Chained, Chains, Place};
+use crate::refusal::BlobRefusal;
 use waystation_domain::mailbox::{BlobPosition, MailboxKey, SenderKey};
 
 /// Maximum number of requests in progress on one connection; at the limit it stops reading.
@@ -79,6 +80,7 @@ pub struct Turn {
     /// Number of earlier requests of the connection.
     number: usize,
     order: Arc<Order>,
+    place: Option<Place>,
 }
 
 /// Shared by the pipeline and its requests.
@@ -86,8 +88,8 @@ pub struct Turn {
 struct Order {
     /// Whether a request does work that must precede its put. Meanwhile no other starts.
     is_preparing: AtomicBool,
-    /// Whether a blob has found no room at its first attempt. Until all running requests have ended, no other starts,
-    /// and blobs are stored one after the other.
+    /// Whether a blob was not stored at its first attempt. Until all running requests have ended, no other starts, and
+    /// blobs are stored one after the other.
     is_held: Arc<AtomicBool>,
     /// Number of requests that have ended.
     ended: AtomicUsize,
@@ -101,6 +103,17 @@ impl Order {
 }
 
 impl Turn {
+    /// Makes this the turn of a chained blob, if it is one.
+    #[must_use]
+    pub fn in_chain(self, chained: Option<&Chained>) -> Self {
+        Self { place: chained.map(|chained| chained.place.clone()), ..self }
+    }
+
+    /// Fails if the blob's chain is broken. Call this before a put, with no wait in between.
+    pub fn check_chain(&self) -> Result<(), BlobRefusal> {
+        if self.place.as_ref().is_some_and(Place::is_behind_break) { Err(BlobRefusal::OutOfOrder) } else { Ok(()) }
+    }
+
     /// Does work that must precede the put. A request waits for nothing else before it.
     pub async fn prepare<T>(&self, work: impl Future<Output = T>) -> T {
         self.order.is_preparing.store(true, Ordering::Relaxed);
@@ -182,7 +195,7 @@ impl Pipeline {
     /// Returns the turn of the next request.
     pub fn next_turn(&mut self) -> Turn {
         let order = self.order.get_or_insert_default().clone();
-        Turn { number: order.ended.load(Ordering::Relaxed) + self.jobs, order }
+        Turn { number: order.ended.load(Ordering::Relaxed) + self.jobs, order, place: None }
     }
 
     pub fn has_room(&self) -> bool {

@@ -49,6 +49,16 @@ type Expired<T> = (Millis, MailboxKey, T);
 /// A tombstone with its expiry.
 type Tombstone = (MailboxKey, MessageKey, Millis);
 
+/// Sets the flag of [`Mailboxes::put_in_order`] when it is dropped on its way through the store, because its put was
+/// refused or has failed.
+struct Hold(Option<Arc<AtomicBool>>);
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|is_held| is_held.store(true, Ordering::Relaxed));
+    }
+}
+
 #[async_trait]
 impl<B: Backend> Mailboxes for B {
     async fn put(&self, blob: NewBlob, quota: Quota, at: Moment) -> Result<Put, StoreError> {
@@ -73,21 +83,24 @@ impl<B: Backend> Mailboxes for B {
         is_held: Arc<AtomicBool>,
     ) -> Result<Option<(Put, Option<Tail>)>, StoreError> {
         let (encoded, size) = encode_new(self, blob, at)?;
-        self.commit(size, move |stage| {
-            // Changes are staged one after the other, so no later put misses the flag.
-            if is_held.load(Ordering::Relaxed) {
-                return Ok(Outcome::Rollback(None));
-            }
-            Ok(match changes::put(stage, &encoded, &quota, at)? {
-                Outcome::Commit(attempt) => Outcome::Commit(Some((attempt.put, attempt.tail))),
-                Outcome::Rollback(PutAttempt { put: Put::Refused(_), .. }) => {
-                    is_held.store(true, Ordering::Relaxed);
-                    Outcome::Rollback(None)
+        let staged = self.commit(size, {
+            let hold = Hold(Some(is_held.clone()));
+            move |stage| {
+                // Changes are staged one after the other, so no later put misses the flag.
+                if is_held.load(Ordering::Relaxed) {
+                    return Ok(Outcome::Rollback(None));
                 }
-                Outcome::Rollback(PutAttempt { put, .. }) => Outcome::Rollback(Some((put, None))),
-            })
-        })
-        .await
+                Ok(match changes::put(stage, &encoded, &quota, at)? {
+                    Outcome::Commit(attempt) => Outcome::Commit(Some((attempt.put, attempt.tail, hold))),
+                    Outcome::Rollback(PutAttempt { put: Put::Refused(_), .. }) => Outcome::Rollback(None),
+                    Outcome::Rollback(PutAttempt { put, .. }) => Outcome::Rollback(Some((put, None, hold))),
+                })
+            }
+        });
+        Ok(staged.await?.map(|(put, tail, mut hold)| {
+            hold.0 = None;
+            (put, tail)
+        }))
     }
 
     async fn page(
@@ -157,8 +170,12 @@ impl<B: Backend> Mailboxes for B {
             let part =
                 self.read(move |database| reads::stored_until(database, mailbox, from, until, MAX_SCANNED)).await?;
             for positions in part.positions.chunks(SWEEP_STEP).map(<[_]>::to_vec) {
-                let change =
-                    move |stage: &mut Stage<'_>| changes::purge(stage, mailbox, &positions, at, tombstone_until);
+                let change = move |stage: &mut Stage<'_>| {
+                    // A blob may have moved away since the list was made.
+                    let messages = Vec::from_iter(positions.iter().map(|position| position.id.message()));
+                    moves::purge_forwarded(stage, mailbox, &messages, at)?;
+                    changes::purge(stage, mailbox, &positions, at, tombstone_until)
+                };
                 purged += self.commit(deletion_size(SWEEP_STEP), change).await?;
             }
             for messages in part.forwarded.chunks(SWEEP_STEP).map(<[_]>::to_vec) {

@@ -101,7 +101,8 @@ pub trait Mailboxes: Send + Sync {
     /// Like [`Mailboxes::put`], for a caller that has several puts in progress and needs their blobs in order. If
     /// the blob has no room, it sets `is_held` instead of refusing it. While that is set, it stores nothing and returns
     /// `None`: the caller repeats such puts with [`Mailboxes::put`], which lets expired blobs make room. It does that
-    /// one after the other, perhaps with another quota, and then clears `is_held`.
+    /// one after the other, perhaps with another quota, and then clears `is_held`. A put that fails after its first
+    /// poll sets the flag too, before any later put to its mailbox is stored.
     ///
     /// For a blob that it has stored, it also returns the former tail of the mailbox, if that is known without a read.
     async fn put_in_order(

@@ -217,6 +217,8 @@ client_payloads! {
         index: u64 = number,
         /// The lifetime of the chunk, if it is to be shorter than the relay's.
         ttl_secs: Option<NonZeroU64> = optional_positive,
+        /// Its place in the chain of the connection's chunks.
+        chain: Option<Chain> = chain,
         /// The chunk.
         ciphertext: Bytes = contents,
     }

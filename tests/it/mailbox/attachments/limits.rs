@@ -20,6 +20,22 @@ async fn a_file_uses_neither_the_room_of_a_mailbox_nor_the_rate_of_messages() {
     assert_eq!((metrics.attachments.get(), metrics.attachment_bytes.get()), (1, 10 * CHUNK_BYTES as u64));
 }
 
+#[apply(on_both_backends)]
+#[tokio::test]
+async fn a_later_file_of_a_chain_leaves_the_room_to_the_one_that_was_refused() {
+    let node = TestNode::start(&[("RELAY_MAX_STORAGE_BYTES", "1400000"), ("RELAY_FAIR_SHARING", "false")]).await;
+    let mut owner = user(node.public, OWNER).await;
+    let chained = |name, index, chain| with(store(index), json!({"attachment_id": id(name), "chain": chain}));
+    owner.send("first", &chained('a', 0, "start"), &vec![0; 800_000]).await;
+    owner.send("second", &chained('a', 1, "continue"), &vec![0; 800_000]).await;
+    owner.send("later", &chained('b', 0, "continue"), &chunk(0)).await;
+    owner.expect_stored("first").await;
+    owner.expect_refusal("second", "node_full").await;
+    owner.expect_refusal("later", "out_of_order").await;
+    assert_eq!(node.count_blobs(), 1);
+    ask(&mut owner, &chained('b', 0, "start"), &chunk(0)).await;
+}
+
 #[tokio::test]
 async fn small_chunks_and_searches_count_against_the_rate_of_the_address() {
     let node = TestNode::start(&[("RELAY_ADDRESS_RATE_LIMIT", "1"), ("RELAY_RATE_LIMIT", "1")]).await;

@@ -42,3 +42,13 @@ async fn the_chunks_of_a_dead_node_must_be_sent_again() {
     ask(&mut owner, &finish_after(3), b"").await;
     download(nodes[0].public, 0..3).await;
 }
+
+#[tokio::test]
+async fn a_chunk_that_arrives_after_its_withdrawal_does_not_stay() {
+    let nodes = TestNode::cluster(2, &[]).await;
+    upload(nodes[0].public, 0..1).await;
+    ask_as(nodes[1].public, OWNER, &request("Withdraw", json!({}))).await;
+    crate::support::until("the first chunk is gone", || are_empty(&nodes)).await;
+    user(nodes[0].public, OWNER).await.is_refused(&store(1), &chunk(1), "not_found").await;
+    assert!(are_empty(&nodes));
+}

@@ -65,7 +65,7 @@ impl Fixture {
     /// Announces a blob that no store has. Returns whether the client got it, and whether its holder is to be read.
     async fn announce(&self, follows: Stamp, stamp: Stamp) -> (bool, bool) {
         let id = BlobId::new(stamp, MessageKey::of("s", "client", &stamp.get().to_string()));
-        let inline = Inline { blob: blob_with(id), follows };
+        let inline = Inline { blob: blob_with(id), follows, is_for_key: false };
         self.session.delivery.lock().add_inline(None, &inline);
         let mut has_arrived = false;
         self.run(self.delivery.deliver_inline(self.recipient()), || has_arrived = true).await;

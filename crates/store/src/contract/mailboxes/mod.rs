@@ -115,6 +115,7 @@ macro_rules! contract {
                 races::quotas_hold_for_concurrent_puts,
                 races::a_message_is_marked_delivered_once,
                 races::a_reader_that_continues_after_its_last_position_misses_no_blob,
+                races::a_purge_also_covers_the_blobs_that_move_away_meanwhile,
                 races::puts_to_a_mailbox_are_stored_in_the_order_in_which_they_start,
                 races::counts_stay_right_under_concurrent_changes_of_all_kinds,
                 races::concurrent_sweeps_delete_everything_once,

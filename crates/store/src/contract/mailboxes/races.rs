@@ -99,6 +99,20 @@ pub(super) async fn a_reader_that_continues_after_its_last_position_misses_no_bl
     assert!(seen.is_sorted_by(|a, b| a < b));
 }
 
+pub(super) async fn a_purge_also_covers_the_blobs_that_move_away_meanwhile<B: Backend>() {
+    let directory = TempDir::new().unwrap();
+    let stores = B::open_twice(directory.path()).await;
+    for number in 0..20 {
+        let id = stored(&*stores[0], numbered("m", number), NOW).await;
+        let moved = vec![ForwardedBlob { mailbox: mailbox("m"), id, remote_id: id }];
+        let forward = stores[0].forward(moved, "there".into(), at(NOW));
+        let purge = stores[1].purge(mailbox("m"), id.time(), at(NOW), TOMBSTONE_TTL);
+        tokio::try_join!(forward, purge).unwrap();
+    }
+    let entries = stores[0].forwarding_entries(None, None, 100, at(NOW)).await.unwrap();
+    assert!(entries.iter().all(|(_, entry)| entry.ack_pending), "{entries:?}");
+}
+
 pub(super) async fn puts_to_a_mailbox_are_stored_in_the_order_in_which_they_start<B: Backend>() {
     let directory = TempDir::new().unwrap();
     let store = B::open(directory.path()).await;

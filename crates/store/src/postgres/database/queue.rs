@@ -44,6 +44,9 @@ pub trait Request: Sized + Send + Sync + 'static {
 
     /// Turns the rows of that function into one answer for each request.
     fn answers(batch: &[Self], rows: Vec<Row>) -> Result<Vec<Self::Answer>, Failure>;
+
+    /// Is called if its batch has failed, before the next one begins.
+    fn failed(&self) {}
 }
 
 /// A call that is a batch of its own.
@@ -83,6 +86,9 @@ impl<R: Request> Requests for Of<R> {
 
     fn finish(self: Box<Self>, rows: Result<Vec<Row>, Failure>) {
         let mut answers = rows.and_then(|rows| R::answers(&self.requests, rows)).map(Vec::into_iter);
+        if answers.is_err() {
+            self.requests.iter().for_each(R::failed);
+        }
         for caller in self.callers {
             let answer = match &mut answers {
                 Ok(answers) => answers.next().ok_or_else(|| Failure::malformed("number of rows")),

@@ -54,13 +54,17 @@ impl Request for PutBlob {
                 "duplicate" => Put::Duplicate(put.known_id(&row)?),
                 "tombstone" => Put::Tombstone,
                 refusal => {
-                    // A mailbox's batches run one after the other, so the next one sees this.
-                    put.is_held.iter().for_each(|is_held| is_held.store(true, Ordering::Relaxed));
+                    put.failed();
                     Put::Refused(exceeded(refusal)?)
                 }
             })
         };
         batch.iter().zip(rows).map(answer).collect()
+    }
+
+    /// A mailbox's batches run one after the other, so the next one sees the flag.
+    fn failed(&self) {
+        self.is_held.iter().for_each(|is_held| is_held.store(true, Ordering::Relaxed));
     }
 }
 

@@ -1,5 +1,8 @@
 //! A database that goes away, freezes, stops accepting writes, is exchanged, or has another time.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use futures::FutureExt;
 use futures::future::join_all;
 
@@ -15,7 +18,10 @@ async fn outage(begin: fn(&Server), end: fn(&Server)) {
     let node = Node::start(&server).await;
     node.assert_stores(1).await;
     begin(&server);
-    let (put, read) = tokio::join!(node.put(2), node.store.usage());
+    let (second, is_held) = (blob(2), Arc::new(AtomicBool::default()));
+    let put = node.store.put_in_order(&second, Quota::UNLIMITED, AT, is_held.clone());
+    let (put, read) = tokio::join!(put, node.store.usage());
+    assert!(is_held.load(Ordering::Relaxed), "a later put could pass the one that has failed");
     for error in [put.unwrap_err().to_string(), read.unwrap_err().to_string()] {
         assert!(error.starts_with("cannot use PostgreSQL: ") && !error.contains(PASSWORD), "{error}");
     }

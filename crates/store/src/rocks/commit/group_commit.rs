@@ -173,6 +173,10 @@ impl GroupCommit {
                     let mut staged = stager.lock().unwrap_or_else(PoisonError::into_inner);
                     self.shared.lock().wake_threshold = None;
                     last_written = Some((staged.written(changes, &written), written));
+                    // Nothing is staged before the failed changes are dropped, because later ones may depend on them.
+                    if let Some(failed) = last_written.take_if(|(_, written)| written.is_err()) {
+                        self.answer(failed);
+                    }
                 }
                 Some(Next::Answer(group)) => {
                     drop(staged);

@@ -211,6 +211,26 @@ async fn changes_staged_on_top_of_a_failed_group_fail_too() {
 }
 
 #[tokio::test]
+async fn the_result_of_a_failed_change_is_dropped_before_the_next_is_staged() {
+    let disk = Arc::new(Disk::default());
+    let committer = Committer::start(disk.clone(), StoreMetrics::default()).unwrap();
+    let ((release, gate), result) = (std_mpsc::channel(), Arc::new(()));
+    *disk.gate.lock() = Some(gate);
+    disk.broken.store(true, Ordering::Relaxed);
+    let alive = Arc::downgrade(&result);
+    let failing = committer.commit(ONE, |stage| put_new(stage).map(|_| Outcome::Commit(result)));
+    let next = async {
+        while disk.writes.load(Ordering::Relaxed) == 0 {
+            tokio::task::yield_now().await;
+        }
+        let next = committer.commit(ONE, move |_| Ok(Outcome::Rollback(alive.strong_count())));
+        tokio::join!(biased; next, async { drop(release) }).0
+    };
+    let (failed, next) = tokio::join!(failing, next);
+    assert!(failed.is_err() && next == Ok(0), "{next:?}");
+}
+
+#[tokio::test]
 async fn nothing_is_written_after_a_change_has_panicked() {
     let disk = Arc::new(Disk::default());
     let committer = Committer::start(disk.clone(), StoreMetrics::default()).unwrap();
