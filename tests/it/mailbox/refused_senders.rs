@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 use waystation::domain::mailbox::MailboxKey;
+use waystation::domain::principal::Principal;
 
 use crate::admission::{SECRET, token};
 use crate::support::admin::printed;
@@ -9,7 +10,7 @@ use crate::support::application::{Application, handshake, update};
 use crate::support::backends::{apply, on_both_backends};
 use crate::support::cluster::{all_meet, all_settle};
 use crate::support::mailbox::{proof, proven_id, with};
-use crate::support::regions::Regions;
+use crate::support::regions::{Regions, is_bound};
 use crate::support::{Socket, TestNode, http, id, on_disk, until, until_async};
 
 const OWNER: u8 = 1;
@@ -197,6 +198,7 @@ async fn a_refusal_survives_a_restart_reaches_a_new_node_and_goes_with_an_erasur
     let nodes = [node, new];
     all_meet(&nodes).await;
     until_async("the new node knows the refusal", async || drops(&nodes[1]).await).await;
+    is_bound(&nodes, &Principal::mailbox_client(&proven_id(OWNER)), OWNER).await;
     printed(nodes[1].node().admin, &["erase", &proven_id(OWNER)]).await;
     assert!(listed(&mut user(&nodes[0], OWNER).await).await.is_empty());
 }

@@ -429,7 +429,7 @@ async fn the_address_of_a_node_that_has_left_gets_no_gossip() {
     b.sees_just(&["a", "b"]).await;
     b.membership.shutdown().await;
     a.sees_just(&["a"]).await;
-    let (vacated, other) = (b.membership.gossip_address(), UdpSocket::bind("127.0.0.1:0").await.unwrap());
+    let vacated = b.membership.gossip_address();
     drop(b);
     let rebound = async {
         loop {
@@ -441,10 +441,18 @@ async fn the_address_of_a_node_that_has_left_gets_no_gossip() {
     };
     let successor = tokio::time::timeout(TIMEOUT, rebound).await.unwrap();
     // The library sends in order, and loopback delivers at once.
+    let has_got_gossip = async || {
+        let other = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        a.membership.shared.gossip_with(other.local_addr().unwrap());
+        other.recv(&mut [0; 2048]).await.unwrap();
+        // The nodes of other tests may remember the same port.
+        let senders = Vec::from_iter(std::iter::from_fn(|| Some(successor.recv_from(&mut [0; 2048]).ok()?.1)));
+        senders.contains(&a.membership.gossip_address())
+    };
+    // The node may still answer what the other has sent before it left.
+    has_got_gossip().await;
     a.membership.shared.gossip_with(vacated);
-    a.membership.shared.gossip_with(other.local_addr().unwrap());
-    other.recv(&mut [0; 2048]).await.unwrap();
-    assert!(successor.recv(&mut [0; 2048]).is_err());
+    assert!(!has_got_gossip().await);
 }
 
 #[tokio::test]
