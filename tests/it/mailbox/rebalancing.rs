@@ -205,6 +205,18 @@ async fn a_blob_whose_answer_was_lost_ends_up_in_one_store() {
 }
 
 #[tokio::test]
+async fn a_neighbour_gives_room_again_as_soon_as_it_has_answered_a_repeated_offer() {
+    let nodes = TestNode::start(&[&SMALL[..], &[THRESHOLD]].concat()).await.joined_by(1, &[HUGE_STORAGE]).await;
+    next_move(&nodes[1], |storing| storing.map(|_| Vec::new()).boxed());
+    fill(&nodes[0], 0, 10).await;
+    until("the offer is recovered", || rebalanced(&nodes[0]) > 0).await;
+    let mut sender = TestMailbox::plain(nodes[0].public, &id('a')).await;
+    for number in 10..CAPACITY + 20 {
+        assert!(is_stored(&mut sender, number).await, "blob {number}");
+    }
+}
+
+#[tokio::test]
 async fn a_purge_reaches_moved_blobs_and_later_ones_do_not_wait_for_them() {
     let nodes = spread().await;
     let mut recipient = TestMailbox::quiet(nodes[0].public, &id('b')).await;

@@ -98,6 +98,9 @@ impl Offload {
         let broken_off = answers.len() < blobs.len();
         if broken_off {
             self.targets.lock().close(target, Instant::now());
+        } else if matches!(target, Target::Store(_)) {
+            // This may be the recovery of an offer that has timed out, and new blobs need the room at once.
+            self.targets.lock().open(target);
         }
         if !lease.is_valid().await? {
             return Ok(None);

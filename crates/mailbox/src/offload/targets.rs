@@ -57,6 +57,10 @@ impl Targets {
         self.closed.insert(target.clone(), now);
     }
 
+    pub fn open(&mut self, target: &Target) {
+        self.closed.remove(target);
+    }
+
     pub fn is_closed(&self, target: &Target, now: Instant) -> bool {
         self.closed.get(target).is_some_and(|since| now.duration_since(*since) < CLOSED_TIME)
     }
