@@ -63,6 +63,9 @@ impl Delivery {
         let ((), MailHinted { hints, clusters }) = tokio::join!(find, self.find_hints(session));
         // The search of a cluster that is down ends too, and the wait fails once all searches have ended.
         drop(searched.wait_for(|searched| clusters.iter().all(|cluster| searched.contains(cluster))).await);
+        if !clusters.is_empty() {
+            session.delivery.lock().add_found();
+        }
         hints
     }
 

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use super::callers::{MAX_FRAME_BLOB_BYTES, blob_bytes};
 use super::{Nodes, Remote, convert};
 use crate::ClusterName;
-use crate::session::{Location, MailboxKind, Session};
+use crate::session::{Found, Location, MailboxKind, Session};
 use crate::span::{self, Timer};
 use waystation_cluster::index::Topic;
 use waystation_cluster::proto::{MailHeld, MailHolder, MailHolds, frame::Body, reply};
@@ -56,7 +56,8 @@ impl Nodes {
     }
 
     /// Finds a new session's holders in all federated clusters, whose replies may include the first blobs. Returns true
-    /// if every store of every cluster was asked. `searched` gets the name of each cluster whose search has ended.
+    /// if every store of every cluster was asked. `searched` gets the name of each cluster whose search has ended. The
+    /// holders of all clusters are added at once, so that one pass merges their blobs.
     pub async fn find_federated_holders(&self, session: &Session, searched: watch::Sender<Vec<String>>) -> bool {
         let searched = &searched;
         let may_read = session.may_read(MailboxKind::Blobs).await
@@ -77,10 +78,12 @@ impl Nodes {
             searched.send_modify(|searched| searched.push(cluster.0.to_string()));
             is_complete == Some(true)
         });
-        !join_all(asked).await.contains(&false)
+        let are_complete = join_all(asked).await;
+        session.delivery.lock().add_found();
+        !are_complete.contains(&false)
     }
 
-    /// Asks one federated cluster for a session's holders, and adds them to the session. Returns whether all of that
+    /// Asks one federated cluster for a session's holders, and notes them in the session. Returns whether all of that
     /// cluster's stores were reachable, or `None` if the request failed or its reply could not be used in full.
     async fn find_holders_in(&self, cluster: &ClusterName, session: &Session, may_read: bool) -> Option<bool> {
         let remote = Remote::Cluster(cluster.clone());
@@ -94,7 +97,6 @@ impl Nodes {
         let keeps_pages = with_pages && pages.map(blob_bytes).sum::<usize>() <= MAX_FRAME_BLOB_BYTES;
         let are_all = held.holders.len() <= MAX_HOLDERS;
         let kind_of = |mailbox: MailboxKey| session.reads(&mailbox).then(|| session.kind_of(&mailbox));
-        // The holders are added under one lock, so that one pass merges their blobs.
         let mut state = session.delivery.lock();
         for MailHolder { store, mailboxes, pages } in held.holders.into_iter().take(MAX_HOLDERS) {
             let pages = pages.into_iter().filter(|_| keeps_pages).filter_map(|first| {
@@ -103,7 +105,8 @@ impl Nodes {
                 Some((kind_of(convert::mailbox_from(&first.mailbox)?)?, pulled))
             });
             let location = Location::Federated(cluster.clone(), store.parse().ok()?);
-            state.add_distant(&location, convert::mailboxes_from(&mailboxes).filter_map(kind_of), pages);
+            let kinds = convert::mailboxes_from(&mailboxes).filter_map(kind_of).collect();
+            state.found.push(Found { location, kinds, pages: pages.collect() });
         }
         are_all.then_some(held.complete)
     }

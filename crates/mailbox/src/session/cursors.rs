@@ -21,7 +21,7 @@ use waystation_domain::mailbox::{BlobId, BlobPosition, MessageKey};
 use waystation_store::StoredBlob;
 
 use distant::Distant;
-pub use distant::QueuedMarks;
+pub use distant::{Found, QueuedMarks};
 use retry::Retry;
 
 /// Maximum number of out-of-order arrivals that wait for delivery. Beyond it, a holder of blobs is read again from the
@@ -48,6 +48,9 @@ pub struct DeliveryState {
     /// Messages stored in federated clusters that the client fetches there itself.
     left_to_client: HashSet<MessageKey>,
     pub backlog: Backlog,
+    /// The distant holders that wait until the other clusters have answered too, to which earlier blobs may have been
+    /// offloaded.
+    pub found: Vec<Found>,
 }
 
 /// Cursors of one holder, by [`MailboxKind`].
@@ -94,6 +97,10 @@ impl DeliveryState {
         self.running = std::mem::take(&mut self.woken);
         if self.running {
             self.backlog.begin_pass();
+            // An announcement has not waited for the search, so its blob is merged with all that is known by now.
+            if self.others.iter().any(|other| other.distant.is_some()) {
+                self.add_found();
+            }
         }
         self.running
     }

@@ -41,7 +41,7 @@ use access_state::AccessState;
 pub use ack_queue::{AckQueue, PendingAck, QueuedAck};
 pub use chains::{CHUNKS, Chained};
 pub use channel::{Channel, acknowledgment, frame, frame_as, handshake_ack, random_id};
-pub use cursors::{DeliveryState, QueuedMarks};
+pub use cursors::{DeliveryState, Found, QueuedMarks};
 use elsewhere::Elsewhere;
 pub use holder::{Holder, Holders, Location, Pulled};
 pub use inline::{Inline, MAX_INLINE};

@@ -13,6 +13,7 @@ use crate::support::backends::{apply, on_both_backends};
 use crate::support::clock::STOPPABLE_CLOCK;
 use crate::support::cluster::others_know;
 use crate::support::fake_federation::FakeFederation;
+use crate::support::federation::federated_clusters;
 use crate::support::gate::Gate;
 use crate::support::mailbox::proven_id;
 use crate::support::metrics::counter_is;
@@ -150,4 +151,20 @@ async fn a_local_blob_sends_nothing_to_another_region() {
     fill(&regions.near, 1..1, 0).await;
     fill(&regions.far[0], 2..2, 0).await;
     assert_eq!((frames.count(), regions.take_pulls()), (0, 0));
+}
+
+#[tokio::test]
+async fn the_backlogs_of_two_other_regions_are_merged_although_one_answers_late() {
+    let regions = federated_clusters(&[1, 1, 1], &[]).await;
+    let [home, quick, late] = [0, 1, 2].map(|region| &regions[region][0]);
+    TestMailbox::plain(late.public, &id('a')).await.store("1", &id('b'), b"earlier").await;
+    TestMailbox::plain(quick.public, &id('a')).await.store("2", &id('b'), b"later").await;
+    FakeFederation::transparent(home).be_patient();
+    let gate = Gate::install(late, |body| matches!(body, Body::MailHolds(_)));
+    let mut recipient = Application::open(home.public, handshake(&id('b'))).await;
+    until("the quick region has answered", || home.node().metrics.mailbox.pulled.get() > 0).await;
+    TestMailbox::plain(home.public, &id('c')).await.store("3", &id('b'), b"local").await;
+    recipient.expect_blob(b"local").await;
+    gate.open();
+    assert_eq!(recipient.backlog().await.0, [&b"earlier"[..], b"later"]);
 }

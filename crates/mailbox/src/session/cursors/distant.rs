@@ -31,6 +31,14 @@ pub struct Distant {
     acks: Arc<AckQueue>,
 }
 
+/// A holder that a federated cluster has named, with the mailboxes of which it has blobs, and their first pages.
+#[derive(Debug)]
+pub struct Found {
+    pub location: Location,
+    pub kinds: Vec<MailboxKind>,
+    pub pages: Vec<(MailboxKind, Pulled)>,
+}
+
 /// The result of queueing delivery marks to be sent in the background.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum QueuedMarks {
@@ -55,18 +63,17 @@ impl DeliveryState {
         holders.peek().is_some() && !holders.any(|holder| self.is_distant(holder))
     }
 
-    /// Registers a distant holder for each of the mailboxes in `kinds`, and keeps the first pages that came with it.
-    pub fn add_distant(
-        &mut self,
-        location: &Location,
-        kinds: impl Iterator<Item = MailboxKind>,
-        pages: impl Iterator<Item = (MailboxKind, Pulled)>,
-    ) {
+    /// Registers the holders that were [found](DeliveryState::found) so far.
+    pub fn add_found(&mut self) {
+        std::mem::take(&mut self.found).into_iter().for_each(|found| self.add_distant(found));
+    }
+
+    fn add_distant(&mut self, Found { location, kinds, pages }: Found) {
         // Keep the pages only if the holder is new to the session. Otherwise an announcement has overtaken them, and
         // they may lack the announced blob.
-        let is_new = self.others.iter().all(|other| other.location != *location);
-        let holder = self.heard_from(Some(location));
-        kinds.for_each(|kind| self.interrupted(kind, holder));
+        let is_new = self.others.iter().all(|other| other.location != location);
+        let holder = self.heard_from(Some(&location));
+        kinds.into_iter().for_each(|kind| self.interrupted(kind, holder));
         for (kind, page) in pages {
             self.set_clock_lead(holder, page.clock_lead);
             if let Some(distant) = self.distant_mut(holder).filter(|_| is_new) {

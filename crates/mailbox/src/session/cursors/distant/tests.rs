@@ -1,7 +1,5 @@
 //! Tests of when the first page of a distant holder saves a pull.
 
-use std::iter::once;
-
 use super::*;
 use crate::ClusterName;
 
@@ -11,8 +9,12 @@ fn location() -> Location {
     Location::Federated(ClusterName("eu".into()), "a".parse().unwrap())
 }
 
+fn found() -> Found {
+    Found { location: location(), kinds: vec![KIND], pages: vec![(KIND, Pulled::default())] }
+}
+
 fn add_first_page(state: &mut DeliveryState) -> Holder {
-    state.add_distant(&location(), once(KIND), once((KIND, Pulled::default())));
+    state.add_distant(found());
     state.take_holders(KIND)[0]
 }
 
@@ -33,4 +35,14 @@ fn a_first_page_that_an_announcement_has_overtaken_is_dropped() {
     state.add_holder(Some(&location()), KIND);
     let holder = add_first_page(&mut state);
     assert!(state.take_first_page(KIND, holder).is_none());
+}
+
+#[test]
+fn a_pass_leaves_found_holders_to_the_end_of_the_search_unless_another_region_announces_a_blob() {
+    let mut state = DeliveryState { found: vec![found()], ..DeliveryState::default() };
+    let _ = state.wake();
+    assert!(state.next_pass() && state.take_holders(KIND).is_empty());
+    state.add_holder(Some(&Location::Federated(ClusterName("us".into()), "b".parse().unwrap())), KIND);
+    let _ = state.wake();
+    assert!(state.next_pass() && state.take_holders(KIND).len() == 2);
 }
