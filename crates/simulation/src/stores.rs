@@ -15,12 +15,16 @@ use crate::machine;
 use crate::node::Node;
 use crate::promises::RECOVERY;
 use crate::trace::{self, About};
+use crate::troubles::Trouble;
 use crate::world::World;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long a connected recipient may have to wait for a blob whose store is within reach.
 const DELIVERY_TIME: Duration = RECOVERY;
+
+/// How long a node that was declared dead holds old mail back, because it may have missed purges.
+const REJOIN_TIME: Duration = Duration::from_secs(60);
 
 impl World {
     /// The numbers of the messages on a volume.
@@ -123,10 +127,19 @@ impl World {
             && !session.delivered.contains(&number)
             && !history.may_be_gone(message)
             && is_within_reach()
+            && !self.may_await_others(session.node)
         {
             let holder = self.name(holder);
             self.fail_message(number, format_args!("a connected recipient waits for a blob within reach ({holder})"));
         }
+    }
+
+    /// Whether a node may have learnt that it was declared dead, and has reached no neighbour since.
+    fn may_await_others(&self, node: usize) -> bool {
+        let troubles = self.troubles.borrow();
+        let was_silent = |it| it == Trouble::Paused(node) || matches!(it, Trouble::Cut(a, b) if a == node || b == node);
+        let is_apart = |other: &Rc<Node>| troubles.recent(DELIVERY_TIME).any(|it| it.parts(node, other.number));
+        troubles.ended(REJOIN_TIME + DELIVERY_TIME).any(was_silent) && self.neighbours(node).all(is_apart)
     }
 
     /// A message that is still stored although its acknowledgment or its purge was confirmed.

@@ -67,6 +67,12 @@ impl Troubles {
         self.0.iter().filter(move |(_, start, end)| overlaps(*start, *end)).map(|(trouble, ..)| *trouble)
     }
 
+    /// The troubles that have ended in the last `span`.
+    pub fn ended(&self, span: Duration) -> impl Iterator<Item = Trouble> {
+        let is_recent = move |end: Duration| end + span >= trace::now();
+        self.0.iter().filter(move |(.., end)| end.is_some_and(is_recent)).map(|(trouble, ..)| *trouble)
+    }
+
     /// The troubles of the last `span`.
     pub fn recent(&self, span: Duration) -> impl Iterator<Item = Trouble> {
         self.before(trace::now(), span)
