@@ -51,7 +51,11 @@ impl Purges {
         }
         let roll = match purge.your_until_ms {
             0 => self.repeat_at(whom, &purge).await,
-            cutoff => self.purge_at(whom, &MailPurge { your_until_ms: 0, ..purge }, now.since(Millis(cutoff))).await,
+            cutoff => {
+                // The age includes the wait for this node's store, because the client is answered without it.
+                let age = time::now().since(Millis(cutoff));
+                self.purge_at(whom, &MailPurge { your_until_ms: 0, ..purge }, age).await
+            }
         };
         let purged = self.add_up(here, &roll).await?;
         // The operator is told that an erasure is done, so it is not enough that the other stores will get it later.
