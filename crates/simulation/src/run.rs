@@ -22,7 +22,7 @@ use crate::promises::RECOVERY;
 use crate::trace::{self, About};
 use crate::troubles::Trouble;
 use crate::world::{Power, World, within};
-use crate::{attachments, users};
+use crate::{attachments, stores, users};
 
 /// The steps of simulated time in milliseconds, of which a seed chooses one. Packets arrive only between steps, but
 /// timers are exact to a millisecond.
@@ -196,13 +196,13 @@ impl World {
     async fn await_empty_stores(&self) {
         // The chunks of an attachment whose list of recipients is lost look like an upload, which has a day to finish.
         let may_keep_chunks = self.history.borrow().last_loss.is_some();
-        let nodes = || self.nodes.iter().filter(|_| !may_keep_chunks);
-        let attachment = || nodes().find_map(|node| Some((node.name(), self.attachments_on(node).pop_first()?)));
-        within(DUTY_TIME, || self.stored_messages().next().is_none() && attachment().is_none()).await;
+        let with_chunks = || self.nodes.iter().find(|node| !may_keep_chunks && stores::usage(node).blobs > 0);
+        within(DUTY_TIME, || self.stored_messages().next().is_none() && with_chunks().is_none()).await;
         if let Some((number, node)) = self.stored_messages().next() {
             self.fail_message(number, format_args!("a store is not empty in the end ({})", node.name()));
-        } else if let Some((node, (owner, parts))) = attachment() {
-            self.fail([About::User(owner)], format_args!("a part of an attachment stays ({node}, {parts})"));
+        } else if let Some(node) = with_chunks() {
+            let parts = Vec::from_iter(self.attachments_on(node).into_iter().map(|(_, parts)| parts)).join("; ");
+            self.fail(self.all_users(), format_args!("a part of an attachment stays ({}: {parts})", node.name()));
         }
     }
 

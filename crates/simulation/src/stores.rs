@@ -161,6 +161,6 @@ fn blobs_on(volume: &Volume, mailbox: MailboxKey) -> Vec<StoredBlob> {
     page.unwrap_or_default().blobs
 }
 
-fn usage(node: &Node) -> Usage {
+pub fn usage(node: &Node) -> Usage {
     node.volume().mailboxes.usage().now_or_never().and_then(Result::ok).unwrap_or_default()
 }
