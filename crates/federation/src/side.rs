@@ -20,6 +20,7 @@ use super::connection::{Address, PINGS_PER_TIMEOUT, connect, endpoint};
 use super::progress::{GaveUp, Progress};
 use super::proto::Ping;
 use super::read_limits::ClusterCodec;
+use waystation_cluster::links::lazy;
 
 /// A gRPC method that does not exist. A node rejects it at once, which makes it usable as a ping.
 const PROBE: PathAndQuery = PathAndQuery::from_static("/waystation.federation.v1.Federation/Probe");
@@ -67,13 +68,14 @@ impl SideChannel {
     }
 
     fn new(inner: Arc<Inner>, address: Address, traffic: Traffic) -> Self {
-        let mut endpoint = endpoint(inner.bulk_timeout()).connect_timeout(inner.bulk_timeout());
+        let limit = inner.bulk_timeout();
+        let mut endpoint = endpoint(limit);
         if matches!(traffic, Traffic::Pulls(_)) {
             endpoint = endpoint.initial_connection_window_size(PULLS_WINDOW);
         }
         let progress = Progress::default();
         let observed = progress.clone();
-        let connector = service_fn(move |_: Uri| {
+        let attempt = move || {
             let (inner, address, progress) = (inner.clone(), address.clone(), observed.clone());
             async move {
                 let connected = connect(&inner, &address).await.inspect_err(|error| error.count(&inner));
@@ -88,7 +90,8 @@ impl SideChannel {
                 stream.info.progress = progress;
                 io::Result::Ok(TokioIo::new(stream))
             }
-        });
+        };
+        let connector = service_fn(move |_: Uri| lazy::connect(limit, attempt.clone()));
         Self { channel: endpoint.connect_with_connector_lazy(connector), traffic, progress }
     }
 

@@ -27,7 +27,7 @@ use waystation_security::tls::ClusterTls;
 
 use super::codec::request_body;
 use super::stream::{NodeStream, buffered};
-use super::{Inner, Link, Links, dial};
+use super::{Inner, Link, Links, dial, lazy};
 
 /// The gRPC method of links.
 const LINK: PathAndQuery = PathAndQuery::from_static("/waystation.cluster.v1.Cluster/Link");
@@ -171,7 +171,7 @@ async fn connect(inner: &Arc<Inner>, link: &Arc<Link>) -> Result<Channel, tonic:
 
 /// A channel that connects at its first use, and reconnects when it is used after it broke.
 pub fn channel(inner: &Arc<Inner>, link: &Arc<Link>) -> Channel {
-    endpoint().connect_timeout(MAX_CONNECT_TIMEOUT).connect_with_connector_lazy(service_fn(connector(inner, link)))
+    endpoint().connect_with_connector_lazy(service_fn(connector(inner, link)))
 }
 
 /// Like [`channel`], for circuits.
@@ -179,7 +179,6 @@ pub fn circuits_channel(inner: &Arc<Inner>, link: &Arc<Link>) -> Channel {
     endpoint()
         .initial_stream_window_size(CIRCUIT_WINDOW)
         .initial_connection_window_size(CIRCUITS_WINDOW)
-        .connect_timeout(MAX_CONNECT_TIMEOUT)
         .connect_with_connector_lazy(service_fn(connector(inner, link)))
 }
 
@@ -196,17 +195,11 @@ fn endpoint() -> Endpoint {
 }
 
 fn connector(inner: &Arc<Inner>, link: &Arc<Link>) -> impl FnMut(Uri) -> Connecting + Send + 'static {
-    let address = link.grpc.clone();
-    let gossip = link.gossip;
-    let node = link.run.node.clone();
-    let tls = inner.settings.tls.clone();
-    let partition = inner.settings.partition.clone();
-    move |_| {
-        let address = address.clone();
-        let node = node.clone();
-        let tls = tls.clone();
-        let partition = partition.clone();
-        Box::pin(async move {
+    let settings = &inner.settings;
+    let to = (link.grpc.clone(), link.gossip, link.run.node.clone(), settings.tls.clone(), settings.partition.clone());
+    let attempt = move || {
+        let (address, gossip, node, tls, partition) = to.clone();
+        async move {
             if partition.is_blocked(gossip) {
                 return Err(io::Error::from(io::ErrorKind::ConnectionRefused));
             }
@@ -219,8 +212,9 @@ fn connector(inner: &Arc<Inner>, link: &Arc<Link>) -> impl FnMut(Uri) -> Connect
                     NodeStream::encrypted(connector.connect(name, tcp).await?)
                 }
             }))
-        })
-    }
+        }
+    };
+    move |_| Box::pin(lazy::connect(MAX_CONNECT_TIMEOUT, attempt.clone()))
 }
 
 type Connecting = BoxFuture<'static, io::Result<TokioIo<NodeStream>>>;

@@ -12,6 +12,7 @@ pub mod circuits;
 mod client;
 mod codec;
 mod dial;
+pub mod lazy;
 pub mod pending_requests;
 mod pull_permits;
 pub mod queue;
