@@ -40,6 +40,13 @@ pub use seen::SeenStores;
 /// The reason for the absence of a store that has no live node.
 pub const DOWN: AskError = AskError::Refused(LinkRefused::Gone);
 
+/// How long [`RollCall::insist`] repeats a request. It is enough for two time-outs, or for a node without a link to
+/// count as silent.
+const INSIST_TIME: Duration = Duration::from_secs(4);
+
+/// How long it then leaves that node out, so that a reader does not wait for a slow disk with each page.
+const RESPITE: Duration = Duration::from_secs(5);
+
 /// The result of a roll call. The store of this node is never asked, but it may be in doubt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Roll<A = ()> {
@@ -230,15 +237,16 @@ impl RollCall {
         stores.chain(regions.map(|name| (Target::Cluster(name.clone()), Remote::Cluster(name)))).unzip()
     }
 
-    /// Asks these stores again and again, for ten seconds at most, until `ask` returns an answer or they have no live
-    /// node. A node that has let that time pass is asked only once by later calls, until it answers.
+    /// Asks these stores again and again, for a few seconds, until `ask` returns an answer or they have no live node. A
+    /// node that has let that time pass is asked only now and then by later calls, until it answers.
     pub async fn insist<'a, A>(
         &self,
         stores: &[StoreId],
         ask: impl Fn(NodeRun) -> BoxFuture<'a, Option<A>>,
     ) -> Vec<(StoreId, A)> {
-        let nodes = || stores.iter().filter_map(|store| Some((store.clone(), self.node_of(store)?))).collect();
-        self.unresponsive.ask_all(nodes, ask).await
+        let due = |store| self.node_of(store).filter(|node| !self.unresponsive.has_failed_within(node, RESPITE));
+        let nodes = || stores.iter().filter_map(|store| Some((store.clone(), due(store)?))).collect();
+        self.unresponsive.ask_all(INSIST_TIME, nodes, ask).await
     }
 
     /// Whether a node has left all retries of [`RollCall::insist`] unanswered.

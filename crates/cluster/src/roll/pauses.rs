@@ -13,12 +13,16 @@ use futures::FutureExt;
 use tokio::sync::Mutex;
 
 use super::RollCall;
-use super::retries::{RETRY_TIMEOUT, Unresponsive};
+use super::retries::Unresponsive;
 use crate::context::Context;
 use crate::proto::{MailHolds, frame::Body};
 use crate::view::{Member, View};
 use waystation_domain::ids::NodeRun;
 use waystation_platform::time;
+
+/// Time limit of the pings. It outlasts the removal of a killed node from the view, and the time that a restarted node
+/// needs for its links on a busy machine.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Timeout for one ping after a pause. The other node can reply only once this node is back in its view.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -84,8 +88,16 @@ impl RollCall {
                 };
                 before.other_stores().filter_map(run).collect()
             };
-            let ask = |run: NodeRun| async move { context.links.ask(&run, ping(), ANSWER_TIMEOUT).await.ok() }.boxed();
-            let round = unresponsive.ask_all(nodes, ask);
+            let ask = |run: NodeRun| {
+                async move {
+                    context.links.ask(&run, ping(), ANSWER_TIMEOUT).await.ok()?;
+                    // If it has missed a look-up, that was the fault of the pause.
+                    self.unresponsive.remove(&run);
+                    Some(())
+                }
+                .boxed()
+            };
+            let round = unresponsive.ask_all(RETRY_TIMEOUT, nodes, ask);
             if self.supervisor.token().run_until_cancelled(round).await.is_some() {
                 waited.store(count, Ordering::Release);
             }

@@ -9,10 +9,6 @@ use tokio::time::Instant;
 
 use waystation_domain::ids::{NodeRun, StoreId};
 
-/// Time limit of the retries. It outlasts the removal of a killed node from the view, and the time that a restarted
-/// node needs for its links on a busy machine.
-pub const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
-
 /// Pause between two retries.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -31,7 +27,12 @@ impl Unresponsive {
     }
 
     pub fn contains(&self, run: &NodeRun) -> bool {
-        self.0.lock().get(run).is_some_and(|since| since.elapsed() < UNRESPONSIVE_TTL)
+        self.has_failed_within(run, UNRESPONSIVE_TTL)
+    }
+
+    /// Whether a node is unresponsive, and has left its latest request unanswered within this time.
+    pub fn has_failed_within(&self, run: &NodeRun, span: Duration) -> bool {
+        self.0.lock().get(run).is_some_and(|since| since.elapsed() < span)
     }
 
     /// Removes a node that answers again.
@@ -39,10 +40,12 @@ impl Unresponsive {
         self.0.lock().remove(run);
     }
 
-    /// Asks each of these stores, at the node that comes with it, until it answers. A store without a live node is not
-    /// asked again. Another node of it is asked anew, and so is a restarted one, because it is another run.
+    /// Asks each of these stores, at the node that comes with it, until it answers or `limit` has passed. A store
+    /// without a live node is not asked again. Another node of it is asked anew, and so is a restarted one, because it
+    /// is another run.
     pub async fn ask_all<'a, A>(
         &self,
+        limit: Duration,
         others: impl Fn() -> Vec<(StoreId, NodeRun)>,
         ask: impl Fn(NodeRun) -> BoxFuture<'a, Option<A>>,
     ) -> Vec<(StoreId, A)> {
@@ -58,7 +61,12 @@ impl Unresponsive {
                         self.remove(&run);
                         answered.push((store, answer));
                     }
-                    None => left.push(store),
+                    None => {
+                        if self.contains(&run) {
+                            self.add(&run);
+                        }
+                        left.push(store);
+                    }
                 }
             }
             asked = others();
@@ -66,7 +74,7 @@ impl Unresponsive {
             if asked.is_empty() {
                 break;
             }
-            if begun.elapsed() >= RETRY_TIMEOUT {
+            if begun.elapsed() >= limit {
                 asked.iter().for_each(|(_, run)| self.add(run));
                 break;
             }
@@ -83,6 +91,8 @@ mod tests {
     use super::*;
     use waystation_domain::ids::Generation;
 
+    const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+
     fn run(node: &str, generation: u64) -> NodeRun {
         NodeRun { node: node.parse().unwrap(), generation: Generation(generation) }
     }
@@ -96,7 +106,7 @@ mod tests {
     async fn ask(unresponsive: &Unresponsive, nodes: &[(&NodeRun, usize)]) -> (Vec<usize>, Vec<NodeRun>) {
         let counts = Mutex::new(vec![0; nodes.len()]);
         let others = || nodes.iter().map(|(run, _)| with_own_store(run)).collect();
-        let answered = unresponsive.ask_all(others, |run| {
+        let answered = unresponsive.ask_all(RETRY_TIMEOUT, others, |run| {
             let at = nodes.iter().position(|(node, _)| **node == run).unwrap();
             counts.lock()[at] += 1;
             let answers = counts.lock()[at] > nodes[at].1;
@@ -135,7 +145,7 @@ mod tests {
             _ => Vec::new(),
         };
         let unresponsive = Unresponsive::default();
-        let answered = unresponsive.ask_all(others, |run| {
+        let answered = unresponsive.ask_all(RETRY_TIMEOUT, others, |run| {
             asked.lock().push(run);
             async { None::<()> }.boxed()
         });
@@ -151,7 +161,7 @@ mod tests {
             *dead.lock() = true;
             async move { (asked == run("b", 1)).then_some(()) }.boxed()
         };
-        assert_eq!(Unresponsive::default().ask_all(others, ask).await, [(store.clone(), ())]);
+        assert_eq!(Unresponsive::default().ask_all(RETRY_TIMEOUT, others, ask).await, [(store.clone(), ())]);
     }
 
     #[tokio::test(start_paused = true)]

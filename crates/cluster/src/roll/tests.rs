@@ -1,5 +1,8 @@
 //! Who counts as absent or in doubt while nodes come and go.
 
+use futures::FutureExt;
+use tokio::time::{Instant, sleep};
+
 use super::*;
 use crate::testing::nodes::{Node, memory};
 
@@ -56,4 +59,25 @@ async fn a_node_doubts_its_own_store_until_it_has_joined() {
     assert_eq!(a.cluster.roll.now().missing(), [Target::Store(a.member.store.clone())].into());
     joining.end();
     assert!(a.cluster.roll.now().is_complete());
+}
+
+#[tokio::test]
+async fn a_slow_store_holds_up_only_one_of_many_calls() {
+    let (a, b, _) = pair().await;
+    tokio::time::pause();
+    let (stores, timeout) = ([b.member.store.clone()], Duration::from_secs(2));
+    let seconds_of_ten_calls = async || {
+        let begun = Instant::now();
+        for _ in 0..10 {
+            a.cluster.roll.insist(&stores, |_| sleep(timeout).map(|()| None::<()>).boxed()).await;
+        }
+        begun.elapsed().as_secs()
+    };
+    assert_eq!(seconds_of_ten_calls().await, 4);
+    sleep(RESPITE).await;
+    assert_eq!(seconds_of_ten_calls().await, 2);
+    sleep(RESPITE).await;
+    for _ in 0..2 {
+        assert_eq!(a.cluster.roll.insist(&stores, |_| async { Some(()) }.boxed()).await.len(), 1);
+    }
 }
