@@ -25,6 +25,7 @@ use super::evacuation::Evacuation;
 use super::move_in::MoveIn;
 use waystation_cluster::Cluster;
 use waystation_cluster::membership::Membership;
+use waystation_cluster::node_info::Load;
 use waystation_edge::Edge;
 use waystation_federation::Federation;
 use waystation_mailbox::MailboxService;
@@ -45,6 +46,9 @@ const LAST_REQUESTS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time-out for the last frames to other nodes and clusters.
 const LAST_FRAMES_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Time-out for the store to say whether it has blobs.
+const LAST_USAGE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Named as the initiator of a drain that a signal, or the program around the node, has begun.
 const SIGNAL: &str = "the process";
@@ -129,9 +133,20 @@ impl DrainTask {
         if let Some(federation) = &self.federation {
             federation.drain(LAST_FRAMES_TIMEOUT).await;
         }
+        self.report_last_load().await;
         self.cluster.links.drain();
         self.membership.shutdown().await;
         self.drain.end();
+    }
+
+    /// Tells the other nodes whether this one leaves blobs behind, because they do not miss one that has none. A store
+    /// that does not answer may have some.
+    async fn report_last_load(&self) {
+        if !self.cluster.nodes().is_store_shared() {
+            let usage = tokio::time::timeout(LAST_USAGE_TIMEOUT, self.mailbox.usage()).await;
+            let storage_used = usage.ok().and_then(Result::ok).map_or(1, |(usage, _)| usage.bytes);
+            self.membership.report_load(Load { load: 0, storage_used, storage_max: storage_used }).await;
+        }
     }
 
     async fn set_draining(&self, draining: bool) {

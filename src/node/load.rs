@@ -35,7 +35,7 @@ pub struct LoadReport {
     pub settings: Arc<LiveSettings>,
     /// Whether the node accepts blobs of other stores.
     pub accepts_blobs: bool,
-    /// Cancelled when the node is about to leave its cluster.
+    /// Cancelled when the node is about to leave its cluster. The drain then makes the last report.
     pub closing: CancellationToken,
 }
 
@@ -50,20 +50,16 @@ impl LoadReport {
             self.metrics.mailbox.bytes.expire();
         }
         loop {
-            let is_closing = self.closing.is_cancelled();
             if let Some(disk) = &self.disk {
                 disk.recover().await;
             }
             if let Some(load) = self.measure(&mut last_counts, &mut last_usage).await
+                && !self.closing.is_cancelled()
                 && reported.replace(load) != Some(load)
             {
                 self.membership.report_load(load).await;
             }
-            tokio::select! {
-                () = time::next_tick(REPORT_INTERVAL) => {}
-                // The last report tells the other nodes whether this one leaves blobs behind.
-                () = self.closing.cancelled(), if !is_closing => {}
-            }
+            time::next_tick(REPORT_INTERVAL).await;
         }
     }
 
@@ -76,7 +72,7 @@ impl LoadReport {
         let limit = self.settings.current().mailbox.total_bytes;
         self.metrics.mailbox.limit_bytes.set(gauge(limit));
         // An idle database is not asked again. The metric shows this node's own changes before the store's check does.
-        let since = self.database.as_ref().filter(|_| !self.closing.is_cancelled()).and_then(|it| it.unchanged_since());
+        let since = self.database.as_ref().and_then(|it| it.unchanged_since());
         let usage = match last_usage.take() {
             Some((at, usage)) if Some(at) == since && gauge(usage.blobs) == self.metrics.mailbox.blobs.get() => usage,
             _ => self.mailbox.usage().await.ok()?.0,

@@ -168,6 +168,15 @@ async fn no_node_calls_a_file_gone_in_the_first_moments_of_a_loss() {
 }
 
 #[tokio::test]
+async fn a_node_that_stops_just_after_its_first_blob_is_missed() {
+    let [other, mut node] = Machine::cluster().await;
+    node.store_blob("m").await;
+    node.end(Process::sigterm).await;
+    other.ledger_has(" blobs ").await;
+    assert_eq!(other.answers().await, ["unavailable"; 2]);
+}
+
+#[tokio::test]
 async fn a_volume_that_returns_delivers_what_sessions_have_missed_and_not_what_they_have_acknowledged() {
     let [other, mut node] = Machine::cluster().await;
     let store = async |node: &Machine, to, message: &str| {

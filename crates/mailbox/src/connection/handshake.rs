@@ -35,9 +35,6 @@ impl MailboxProtocol {
     #[must_use]
     pub fn of_peer(mut self, peer_id: &[u8]) -> Self {
         self.peer = Some(peer_id.into());
-        if self.shared.context.is_draining() {
-            self.channel.outbox.close(1012, "service restart");
-        }
         self
     }
 

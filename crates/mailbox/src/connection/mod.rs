@@ -120,6 +120,10 @@ pub struct Connections {
 
 impl MailboxProtocol {
     pub(super) fn new(shared: Arc<Connections>, address: IpAddr, subject: Option<Subject>, outbox: Outbox) -> Self {
+        // The drain has not counted a connection that was still being admitted, and may have emptied the store by now.
+        if shared.context.is_draining() {
+            outbox.close(1012, "service restart");
+        }
         let opened = Instant::now();
         let session = Arc::default();
         let channel = Channel::plain(outbox);

@@ -88,6 +88,18 @@ pub fn memory() -> (Arc<dyn Mailboxes>, Arc<dyn Records>) {
 }
 
 #[tokio::test]
+async fn a_connection_that_begins_during_a_drain_is_closed_before_it_can_store_a_blob() {
+    let (blobs, records) = memory();
+    let parts = Parts::new(context(records.clone()), &blobs, &records);
+    for is_draining in [false, true] {
+        parts.context.draining.store(is_draining, Ordering::Relaxed);
+        let outbox = Outbox::new(1024);
+        let _protocol = MailboxProtocol::new(connections(&parts), Ipv4Addr::LOCALHOST.into(), None, outbox.clone());
+        assert_eq!(outbox.is_closed(), is_draining);
+    }
+}
+
+#[tokio::test]
 async fn a_blob_that_no_store_would_take_is_too_large() {
     let (blobs, records) = memory();
     let huge = NewBlob { body: vec![0; MAX_BODY_BYTES + 1].into(), ..blob(MailboxKey::blobs("r"), "huge") };
