@@ -8,7 +8,7 @@ use crate::local_store::Target;
 use crate::nodes::{MAX_HOLDERS, Unreadable, convert};
 use crate::refusal::BlobRefusal;
 use crate::session::Location;
-use waystation_cluster::proto::{MailDone, MailHeld, MailHolds, MailPurge, frame::Body, reply};
+use waystation_cluster::proto::{Done, MailDone, MailHeld, MailHolds, MailPurge, frame::Body, reply};
 use waystation_cluster::roll::Whom;
 use waystation_domain::clock::Millis;
 use waystation_domain::ids::StoreId;
@@ -131,14 +131,11 @@ impl Attachments {
 
     async fn delete_at(&self, holder: &Location, purge: &MailPurge) -> bool {
         if *holder == self.here() {
-            return self
-                .purges
-                .apply(purge)
-                .await
-                .inspect_err(|error| self.context.store_failed("purge", error))
-                .is_ok();
+            let applied = self.purges.apply(purge).await.inspect_err(|error| self.context.store_failed("purge", error));
+            return applied.is_ok_and(|purged| purged.is_safe);
         }
         let Some((to, store)) = self.nodes.route_to(holder.clone()) else { return false };
-        self.nodes.ask_store(&to, Some(&store), Body::MailPurge(purge.clone())).await.is_ok()
+        let answer = self.nodes.ask_store(&to, Some(&store), Body::MailPurge(purge.clone())).await;
+        matches!(answer, Ok(reply::Body::Done(Done { yes: false, .. })))
     }
 }

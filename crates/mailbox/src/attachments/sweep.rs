@@ -4,8 +4,8 @@
 //! it waits until all stores of all regions answer. For offloaded chunks it is left to the store that they came from,
 //! because their new cluster may not list the one with the manifest.
 //!
-//! Each deletion changes the storage use of some store. While no use changes and no link is new, the sweep therefore
-//! asks other stores only about the uploads that have just become old.
+//! Each deletion changes the storage use of some store. While no use changes, no link is new and every upload has its
+//! manifest, the sweep therefore asks other stores only about the uploads that have just become old.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -133,7 +133,8 @@ impl Attachments {
             Err(BlobRefusal::NotFound) if old_at.is_some() => {
                 (self.context.clock_jump().is_zero() && !self.store.is_clock_doubtful().await, false)
             }
-            Ok(_) | Err(BlobRefusal::NotFound) => (false, true),
+            Ok(_) => (false, true),
+            // Nobody expects a node that has left without blobs, but it may return with the manifest's tombstone.
             Err(_) => (false, false),
         };
         if is_abandoned || self.was_deleted(attachment).await? {

@@ -65,6 +65,15 @@ async fn an_upload_is_given_up_although_nothing_changes() {
 }
 
 #[tokio::test]
+async fn an_upload_is_checked_again_until_its_manifest_is_found() {
+    let (node, _directory) = node();
+    put(&node, key(1), 1, Duration::ZERO).await;
+    assert!(!node.attachments.sweep(Scope::Unsettled).await.unwrap());
+    put(&node, key(1), MANIFEST_RANK, Duration::ZERO).await;
+    assert!(node.attachments.sweep(Scope::Unsettled).await.unwrap());
+}
+
+#[tokio::test]
 async fn chunks_stay_while_a_node_is_down_that_may_have_their_manifest() {
     let (node, _directory) = node();
     put(&node, key(1), 1, ABANDONED).await;
@@ -95,6 +104,17 @@ async fn an_offloaded_chunk_is_given_up_only_by_the_store_that_it_came_from() {
     assert_eq!(left_after_sweep(&target, &[mailbox]).await, [mailbox]);
     source.attachments.sweep(Scope::Unsettled).await.unwrap();
     assert!(source.store.moved_blobs(mailbox, 1).await.unwrap()[0].ack_pending);
+}
+
+#[tokio::test]
+async fn a_release_fails_if_an_evacuation_has_taken_the_manifest_since_it_was_found() {
+    let ((node, _directory), mailbox) = (node(), key(1));
+    let id = put(&node, mailbox, MANIFEST_RANK, Duration::ZERO).await;
+    let found = node.attachments.find_finished(mailbox).await.unwrap();
+    node.context.draining.store(true, std::sync::atomic::Ordering::Relaxed);
+    let moved = vec![ForwardedBlob { mailbox, id, remote_id: id }];
+    node.store.blobs.forward(moved, "there".into(), node.context.moment()).await.unwrap();
+    assert_eq!(node.attachments.delete(mailbox, &found).await, Err(BlobRefusal::NoAnswer));
 }
 
 proptest! {

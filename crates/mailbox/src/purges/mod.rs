@@ -174,7 +174,10 @@ impl Purges {
             && purge.released
             && mailbox.is_attachment()
         {
-            return Ok(Purged { deleted: self.store.purge_all(mailbox).await?, is_safe: true });
+            let deleted = self.store.purge_all(mailbox).await?;
+            // An evacuated store passes no deletion on, so the sender must look again if blobs have just left.
+            let has_left = self.context.is_draining() && !self.store.moved_blobs(mailbox, 1).await?.is_empty();
+            return Ok(Purged { deleted, is_safe: !has_left });
         }
         let _underway = {
             let mut underway = self.underway.lock();

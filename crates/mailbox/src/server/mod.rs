@@ -258,10 +258,11 @@ impl Server {
             return Ok(reply::Body::Done(Done { count: self.purges.time_for(&purge).await?.0, yes: CONVERTS_PURGES }));
         }
         let purged = self.purges.apply(&purge).await?;
+        let answer = Done { count: purged.deleted, yes: purge.released && !purged.is_safe };
         if purge.pass_on {
             self.purges.pass_on(purge);
         }
-        Ok(done(purged.deleted))
+        Ok(reply::Body::Done(answer))
     }
 
     async fn answer_holds(&self, holds: &MailHolds) -> Result<reply::Body, StoreError> {
