@@ -88,9 +88,9 @@ async fn only_a_mailbox_with_offloaded_blobs_waits_for_their_region_and_not_if_t
     assert_eq!(order(&mut TestMailbox::plain(regions[0][1].public, &id('b')).await, 3).await, [3, 4, 5]);
 }
 
-#[apply(on_both_backends)]
-#[tokio::test]
-async fn blobs_that_were_offloaded_to_the_recipients_region_wait_for_earlier_ones_in_a_third() {
+/// Three regions, of which the first has offloaded the blobs 3 to 5 to the second. The third has the blobs 0 to 2, and
+/// answers a search for them only when the gate opens.
+async fn offloaded_beside_a_slow_region() -> (Vec<Vec<TestNode>>, Arc<Gate>) {
     let regions = federated_clusters_with(&[1, 1, 1], &[STORAGE], &[vec![], vec![HUGE_STORAGE], vec![]]).await;
     let (us, eu, ap) = (&regions[0][0], &regions[1][0], &regions[2][0]);
     fill(ap, 0, 3).await;
@@ -101,15 +101,38 @@ async fn blobs_that_were_offloaded_to_the_recipients_region_wait_for_earlier_one
         us.node().mailbox.blobs().await == Ok(0)
     })
     .await;
-
-    let federation = FakeFederation::transparent(eu);
-    federation.be_patient();
     let searches = Gate::install(
         ap,
         |body| matches!(body, Body::MailHolds(search) if search.mailboxes[..] == MailboxKey::blobs(&id('b')).0),
     );
+    (regions, searches)
+}
+
+#[apply(on_both_backends)]
+#[tokio::test]
+async fn blobs_that_were_offloaded_to_the_recipients_region_wait_for_earlier_ones_in_a_third() {
+    let (regions, searches) = offloaded_beside_a_slow_region().await;
+    let eu = &regions[1][0];
+    let federation = FakeFederation::transparent(eu);
+    federation.be_patient();
     let mut recipient = TestMailbox::plain(eu.public, &id('b')).await;
     until("the search has arrived", || searches.count() >= 1).await;
+    searches.open();
+    assert_eq!(Vec::from_iter(read(&mut recipient, 6).await.into_iter().map(|(number, _)| number)), [0, 1, 2, 3, 4, 5]);
+}
+
+#[apply(on_both_backends)]
+#[tokio::test]
+async fn blobs_in_the_region_to_which_the_recipients_own_has_offloaded_wait_for_earlier_ones_in_a_third() {
+    let (regions, searches) = offloaded_beside_a_slow_region().await;
+    let (us, eu) = (&regions[0][0], &regions[1][0]);
+    let federation = FakeFederation::transparent(us);
+    federation.be_patient();
+    let mut recipient = TestMailbox::plain(us.public, &id('b')).await;
+    until("the search has arrived", || searches.count() >= 1).await;
+    // This takes a later search of the other region, which has therefore answered the recipient's.
+    TestMailbox::plain(eu.public, &id('a')).await.store("m", &id('c'), b"later").await;
+    TestMailbox::plain(us.public, &id('c')).await.expect_blob(b"later").await;
     searches.open();
     assert_eq!(Vec::from_iter(read(&mut recipient, 6).await.into_iter().map(|(number, _)| number)), [0, 1, 2, 3, 4, 5]);
 }

@@ -8,7 +8,8 @@
 
 use std::sync::Arc;
 
-use tokio::sync::{oneshot, watch};
+use futures::FutureExt;
+use tokio::sync::oneshot;
 
 use super::{Delivery, WINDOW_BYTES};
 use crate::session::{MailboxKind, Session, frame};
@@ -30,11 +31,11 @@ impl Delivery {
     }
 
     /// Finds the stores that hold the backlog of a session, and returns the hints for its offloaded blobs. It waits
-    /// for this cluster's stores, and for the federated clusters that have such blobs, because an offload moves the
-    /// oldest. All other clusters, and the stores that the index does not list, are searched in the background.
+    /// for this cluster's stores. If an offload has concerned the mailbox, it also waits for all federated clusters,
+    /// because any may have the oldest blobs. Otherwise these are searched in the background, like the stores that the
+    /// index does not list.
     pub(super) async fn find_backlog(self: &Arc<Self>, session: &Arc<Session>) -> Vec<MailHint> {
-        let ((progress, mut searched), (tell_asked, asked)) =
-            (watch::channel(Vec::new()), oneshot::channel::<Vec<_>>());
+        let ((searching, searched), (tell_asked, asked)) = (oneshot::channel::<()>(), oneshot::channel::<Vec<_>>());
         let cluster = &self.context.cluster;
         // Check for missing stores before the search, because a store that comes back during the search is not asked.
         let saw_all = session.wants_answers() && cluster.roll.now().is_complete();
@@ -49,22 +50,22 @@ impl Delivery {
                     }
                     saw_all && this.context.cluster.roll.now().is_complete()
                 };
-                let (near, far) = tokio::join!(near, this.nodes.find_federated_holders(&session, progress));
+                let far = this.nodes.find_federated_holders(&session).inspect(|_| drop(searching));
+                let (near, far) = tokio::join!(near, far);
                 end_search(&session, near && far);
                 this.wake(&session);
             });
         } else {
-            drop(progress);
+            drop(searching);
             end_search(session, saw_all);
         }
         // It is safe to have marked the search as ended above, because no delivery pass begins before this function
         // returns.
         let find = async { drop(tell_asked.send(self.nodes.find_holders(session).await)) };
         let ((), MailHinted { hints, clusters }) = tokio::join!(find, self.find_hints(session));
-        // The search of a cluster that is down ends too, and the wait fails once all searches have ended.
-        drop(searched.wait_for(|searched| clusters.iter().all(|cluster| searched.contains(cluster))).await);
         if !clusters.is_empty() {
-            session.delivery.lock().add_found();
+            // The search of a cluster that is down ends too.
+            drop(searched.await);
         }
         hints
     }

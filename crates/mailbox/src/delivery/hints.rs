@@ -1,5 +1,5 @@
 //! Forwarding hints: finds out which clusters store the blobs of a mailbox that this cluster has offloaded. A new
-//! session waits for those clusters, and clients that have asked for it are told to fetch the blobs there.
+//! session then waits for all clusters, and clients that have asked for it are told to fetch the blobs there.
 
 use std::collections::HashSet;
 
@@ -82,26 +82,24 @@ impl Delivery {
         }))
     }
 
-    /// Returns the clusters to which this node's store has moved blobs of a mailbox, and hints for the blobs in those
-    /// with a public URL. A store that has been given offloaded blobs names all clusters, because any of them may have
-    /// earlier blobs of the same senders.
+    /// Returns hints for the blobs that this node's store has moved to clusters with a public URL. If it has moved any
+    /// of the mailbox, or has been given offloaded blobs, it names all clusters, because any of them may have earlier
+    /// blobs of the same senders.
     async fn hints_here(&self, mailbox: MailboxKey) -> Result<MailHinted, StoreError> {
         let mut hinted = MailHinted::default();
         let Some(federation) = self.context.federation() else { return Ok(hinted) };
-        let (has_offloaded, moved) =
+        let (mut is_spread, moved) =
             tokio::try_join!(self.store.has_offloaded_blobs(), self.store.moved_blobs(mailbox, MAX_HINTS))?;
-        if has_offloaded {
-            hinted.clusters = federation.all_clusters().iter().map(|cluster| cluster.0.to_string()).collect();
-        }
         for entry in moved {
             let Some(cluster) = Target::cluster_in(&entry.destination).filter(|_| !entry.ack_pending) else {
                 continue;
             };
             let (id, ends_ms) = (Bytes::copy_from_slice(&entry.id.to_bytes()), entry.expires.0);
             hinted.hints.extend(federation.public_url(&cluster).map(|relay_url| MailHint { id, relay_url, ends_ms }));
-            if !hinted.clusters.iter().any(|known| *known == *cluster.0) {
-                hinted.clusters.push(cluster.0.to_string());
-            }
+            is_spread = true;
+        }
+        if is_spread {
+            hinted.clusters = federation.all_clusters().iter().map(|cluster| cluster.0.to_string()).collect();
         }
         Ok(hinted)
     }

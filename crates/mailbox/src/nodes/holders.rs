@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::join_all;
 use smallvec::SmallVec;
-use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::callers::{MAX_FRAME_BLOB_BYTES, blob_bytes};
 use super::{Nodes, Remote, convert};
@@ -56,10 +56,9 @@ impl Nodes {
     }
 
     /// Finds a new session's holders in all federated clusters, whose replies may include the first blobs. Returns true
-    /// if every store of every cluster was asked. `searched` gets the name of each cluster whose search has ended. The
-    /// holders of all clusters are added at once, so that one pass merges their blobs.
-    pub async fn find_federated_holders(&self, session: &Session, searched: watch::Sender<Vec<String>>) -> bool {
-        let searched = &searched;
+    /// if every store of every cluster was asked. The holders of all clusters are added at once, so that one pass merges
+    /// their blobs.
+    pub async fn find_federated_holders(&self, session: &Session) -> bool {
         let may_read = session.may_read(MailboxKind::Blobs).await
             && (session.device.is_none() || session.may_read(MailboxKind::Devices).await);
         let clusters = self.context.all_clusters();
@@ -75,7 +74,6 @@ impl Nodes {
             if is_complete.is_none() {
                 mailboxes_of(session).iter().for_each(|mailbox| self.request_report(&cluster, mailbox));
             }
-            searched.send_modify(|searched| searched.push(cluster.0.to_string()));
             is_complete == Some(true)
         });
         let are_complete = join_all(asked).await;
@@ -106,7 +104,7 @@ impl Nodes {
             });
             let location = Location::Federated(cluster.clone(), store.parse().ok()?);
             let kinds = convert::mailboxes_from(&mailboxes).filter_map(kind_of).collect();
-            state.found.push(Found { location, kinds, pages: pages.collect() });
+            state.found.push(Found { location, kinds, pages: pages.collect(), arrived: Instant::now() });
         }
         are_all.then_some(held.complete)
     }

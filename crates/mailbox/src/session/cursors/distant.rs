@@ -37,6 +37,7 @@ pub struct Found {
     pub location: Location,
     pub kinds: Vec<MailboxKind>,
     pub pages: Vec<(MailboxKind, Pulled)>,
+    pub arrived: Instant,
 }
 
 /// The result of queueing delivery marks to be sent in the background.
@@ -68,7 +69,7 @@ impl DeliveryState {
         std::mem::take(&mut self.found).into_iter().for_each(|found| self.add_distant(found));
     }
 
-    fn add_distant(&mut self, Found { location, kinds, pages }: Found) {
+    fn add_distant(&mut self, Found { location, kinds, pages, arrived }: Found) {
         // Keep the pages only if the holder is new to the session. Otherwise an announcement has overtaken them, and
         // they may lack the announced blob.
         let is_new = self.others.iter().all(|other| other.location != location);
@@ -77,7 +78,7 @@ impl DeliveryState {
         for (kind, page) in pages {
             self.set_clock_lead(holder, page.clock_lead);
             if let Some(distant) = self.distant_mut(holder).filter(|_| is_new) {
-                distant.first_pages[kind as usize] = Some((Instant::now(), page));
+                distant.first_pages[kind as usize] = Some((arrived, page));
             }
         }
     }

@@ -10,7 +10,7 @@ fn location() -> Location {
 }
 
 fn found() -> Found {
-    Found { location: location(), kinds: vec![KIND], pages: vec![(KIND, Pulled::default())] }
+    Found { location: location(), kinds: vec![KIND], pages: vec![(KIND, Pulled::default())], arrived: Instant::now() }
 }
 
 fn add_first_page(state: &mut DeliveryState) -> Holder {
@@ -27,6 +27,15 @@ async fn a_first_page_is_used_once_and_only_while_it_is_young() {
         assert_eq!(state.take_first_page(KIND, holder).is_some(), is_used, "after {age:?}");
         assert!(state.take_first_page(KIND, holder).is_none());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_first_page_ages_while_the_search_waits_for_another_region() {
+    let mut state = DeliveryState { found: vec![found()], ..DeliveryState::default() };
+    tokio::time::advance(FIRST_PAGE_LIFE).await;
+    state.add_found();
+    let holder = state.take_holders(KIND)[0];
+    assert!(state.take_first_page(KIND, holder).is_none());
 }
 
 #[test]
