@@ -29,6 +29,10 @@ const MAX_HOPS: u8 = 1;
 /// time, and may overtake blobs in other stores. It is less than the sender waits for the answer.
 const MAX_CLOCK_WAIT: Duration = Duration::from_secs(25);
 
+/// How long blobs wait for this store to catch up on key bindings, as every store must for a moment after a node has
+/// joined. Their node would otherwise refuse its clients meanwhile. It is less than that node waits for the answer.
+const BINDINGS_WAIT: Duration = Duration::from_secs(2);
+
 /// Kind of the [`Remote`](crate::nodes::Remote) that offers blobs. Which one it is makes no difference.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Origin {
@@ -129,7 +133,12 @@ impl Offload {
             return Ok(vec![(MailMoveOutcome::Closed, None); moving.len()]);
         }
         // A store that lacks the bindings of these blobs would give them to anybody.
-        if from == Origin::Node && !self.context.cluster.claims.has_all() {
+        let has_bindings = async {
+            while from == Origin::Node && !self.context.cluster.claims.has_all() {
+                tokio::time::sleep(BINDINGS_WAIT / 40).await;
+            }
+        };
+        if tokio::time::timeout(BINDINGS_WAIT, has_bindings).await.is_err() {
             return Ok(vec![(MailMoveOutcome::Full, None); moving.len()]);
         }
         // These blobs keep the timestamps of another clock, so a purge that this store learnt later might hit them wrongly.
