@@ -37,6 +37,9 @@ pub trait Simulator: Sync {
 
     /// Makes a task stand still while the machine is paused.
     fn pausable(&self, task: BoxFuture<'static, ()>) -> BoxFuture<'static, ()>;
+
+    /// Waits for as long as the disk takes to write a small file.
+    fn disk_delay(&self) -> BoxFuture<'static, ()>;
 }
 
 /// A simulated TCP connection.
@@ -94,11 +97,11 @@ pub async fn bind_udp(address: SocketAddr) -> io::Result<Box<dyn Datagrams>> {
     }
 }
 
-/// Makes a blocking call on a thread of its own. A simulation makes it in a task instead, because a thread would end at
-/// another moment in each replay.
+/// Makes a call that waits for the disk, on a thread of its own. A simulation makes it in a task instead, because a
+/// thread would end at another moment in each replay.
 pub fn spawn_blocking<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
     match installed() {
-        Some(_) => tokio::spawn(async { call() }.boxed()),
+        Some(simulator) => tokio::spawn(simulator.disk_delay().map(|()| call()).boxed()),
         None => tokio::task::spawn_blocking(call),
     }
 }

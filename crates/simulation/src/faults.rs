@@ -5,14 +5,16 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use rand::seq::IteratorRandom;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use waystation::runtime::drain_state::DrainOptions;
 
-use crate::node::{Disk, Node, Speed};
+use crate::machine::Speed;
+use crate::node::{Disk, Node};
 use crate::plan::{Fault, pick};
+use crate::stores;
 use crate::trace::{self, About};
 use crate::troubles::Trouble;
-use crate::world::{Power, World, has_faults, linger, random_time, within};
+use crate::world::{END_OF_FAULTS, Power, World, has_faults, linger, random_time, within};
 
 /// The address of the machine on which all clients run.
 pub const CLIENTS: std::net::Ipv4Addr = std::net::Ipv4Addr::new(198, 51, 100, 200);
@@ -27,12 +29,27 @@ pub async fn cause(world: Rc<World>) -> anyhow::Result<()> {
         if !has_faults() {
             return Ok(());
         }
-        let Some(node) = world.nodes.iter().filter(|node| !node.is_taken.get()).choose(&mut rand::rng()) else {
-            continue;
-        };
+        let is_slow = |node: &Node| world.troubles.borrow().present().any(|it| it == Trouble::Slow(node.number));
+        let free = world.nodes.iter().filter(|node| !node.is_taken.get() && !is_slow(node));
+        let Some(node) = free.choose(&mut rand::rng()) else { continue };
         node.is_taken.set(true);
         world.cause(pick(&world.plan.faults), node).await?;
         node.is_taken.set(false);
+    }
+}
+
+/// Slows down a neighbour of some of the nodes that start. It has the most to do then, and two independent faults would
+/// seldom meet in those seconds.
+pub async fn strain(world: Rc<World>) {
+    let mut changes = world.changed.subscribe();
+    while let Ok(Ok(())) = timeout(END_OF_FAULTS.saturating_sub(trace::now()), changes.changed()).await {
+        let changed = *changes.borrow();
+        let is_starting = world.nodes[changed].process().is_none();
+        let neighbour = world.neighbours(changed).filter(|node| world.is_well(node)).choose(&mut rand::rng());
+        if let Some(neighbour) = neighbour.filter(|_| is_starting && has_faults() && rand::random()) {
+            world.slow_down(neighbour, random_time(1_000..=10_000)).await;
+            changes.mark_unchanged();
+        }
     }
 }
 
@@ -43,8 +60,9 @@ pub async fn erase(world: Rc<World>) {
             () = linger(1_000..=25_000) => {}
             _ = world.next_change(), if rand::random_bool(0.5) => {}
         }
-        let is_well = |node: &&Rc<Node>| !world.troubles.borrow().present().any(|it| it.is_of(node.number));
-        let Some(node) = world.nodes.iter().filter(is_well).choose(&mut rand::rng()) else { continue };
+        let Some(node) = world.nodes.iter().filter(|node| world.is_well(node)).choose(&mut rand::rng()) else {
+            continue;
+        };
         let Some(process) = node.process() else { continue };
         let waiting = world.stored_messages().map(|(number, _)| world.history.borrow().messages[number].to);
         let Some(user) = waiting.choose(&mut rand::rng()) else { continue };
@@ -81,7 +99,11 @@ impl World {
             Fault::Restart => {
                 self.begin(Trouble::Down(number));
                 self.drain(node, false).await;
+                let is_empty = stores::usage(node).blobs == 0;
                 self.reboot(node, "has stopped", None).await;
+                if is_empty {
+                    self.check_witnesses(node, Trouble::Down(number));
+                }
                 self.end(Trouble::Down(number));
             }
             Fault::Pause => self.pause(node, outage()).await,
@@ -112,16 +134,7 @@ impl World {
                 ]);
                 self.cut(vec![trouble], format!("{what} between {} and {}", node.name(), other.name())).await;
             }
-            Fault::SlowStore => {
-                let speed = pick(&[Speed::Slow(300), Speed::Slow(3_000), Speed::Slow(8_000), Speed::Stalled]);
-                self.begin(Trouble::Slow(number));
-                for (speed, time) in [(speed, outage()), (Speed::Normal, Duration::from_secs(8))] {
-                    note(node, format_args!("has a store that is {speed:?}"));
-                    node.speed.send_replace(speed);
-                    sleep(time).await;
-                }
-                self.end(Trouble::Slow(number));
-            }
+            Fault::SlowStore => self.slow_down(node, outage()).await,
             Fault::WrongClock => self.set_clock(node),
             Fault::Evacuation => self.replace(node).await?,
             Fault::LostVolume | Fault::Restore if node.is_in_memory => {}
@@ -129,6 +142,10 @@ impl World {
             Fault::Restore => self.restore(node).await?,
         }
         Ok(())
+    }
+
+    fn is_well(&self, node: &Node) -> bool {
+        !self.troubles.borrow().present().any(|it| it.is_of(node.number))
     }
 
     pub fn set_clock(&self, node: &Node) {
@@ -149,6 +166,17 @@ impl World {
         sleep(outage()).await;
         trace::note(About::Cluster, format_args!("{what} ends"));
         cuts.iter().for_each(|cut| self.end(*cut));
+    }
+
+    async fn slow_down(&self, node: &Node, time: Duration) {
+        let speed = pick(&[Speed::Slow(300), Speed::Slow(3_000), Speed::Slow(8_000), Speed::Stalled]);
+        self.begin(Trouble::Slow(node.number));
+        for (speed, time) in [(speed, time), (Speed::Normal, Duration::from_secs(8))] {
+            note(node, format_args!("has a store that is {speed:?}"));
+            node.machine.speed.send_replace(speed);
+            sleep(time).await;
+        }
+        self.end(Trouble::Slow(node.number));
     }
 
     async fn pause(&self, node: &Node, time: Duration) {
@@ -227,8 +255,8 @@ impl World {
         Ok(())
     }
 
-    /// Notes if a node is replaced out of sight of all its neighbours. They then take its empty disk for a lost one,
-    /// and it cannot know that they exist.
+    /// Notes if a node leaves without blobs, or returns after that, out of sight of all its neighbours. They then take
+    /// a new disk for a lost one, or do not miss the node. With a new disk, it cannot know that they exist.
     fn check_witnesses(&self, node: &Node, own: Trouble) {
         let is_apart = |other: &Rc<Node>| {
             let parts = |it: Trouble| it != own && it.parts(node.number, other.number);
@@ -300,6 +328,12 @@ impl World {
         }
         sleep(outage() + self.clock_range()).await;
         self.switch_on(node).await;
+        // A partition may have begun since.
+        let is_cut_off = |other: &Rc<Node>| {
+            let is_cut = |it: Trouble| matches!(it, Trouble::Cut(..)) && it.is_between(number, other.number);
+            self.troubles.borrow().recent(Duration::from_secs(5)).any(is_cut)
+        };
+        self.history.borrow_mut().lacks_witness |= self.neighbours(number).all(is_cut_off);
         sleep(Duration::from_secs(3)).await;
         witness.is_taken.set(false);
         Some(old)

@@ -59,7 +59,7 @@ pub struct History {
     /// When a disk was last lost or replaced by an older one.
     pub last_loss: Option<Duration>,
     pub has_evacuated: bool,
-    /// Whether a node was replaced while no neighbour could see that.
+    /// Whether a node was replaced, or has returned after leaving without blobs, while no neighbour could see that.
     pub lacks_witness: bool,
     /// The most by which a purge may miss its moment.
     pub purge_error: Duration,

@@ -1,22 +1,25 @@
-//! The machine under each node: its place in turmoil's network, its wall clock, and whether it runs.
+//! The machine under each node: its place in turmoil's network, its wall clock, its disk's speed, and whether it runs.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::OnceLock;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
-use futures::future::{BoxFuture, poll_fn};
+use futures::future::{BoxFuture, OptionFuture, poll_fn};
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use rand::seq::IteratorRandom;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::runtime::{self, Handle};
+use tokio::sync::watch;
 use turmoil::net::{TcpListener, TcpStream, UdpSocket};
 use waystation::domain::clock::Millis;
 use waystation::platform::time;
 use waystation::runtime::simulator::{self, Connection, Datagrams, Port, Simulator};
+use waystation_store::volume::Access;
 
 use crate::plan::Plan;
 use crate::trace;
@@ -31,6 +34,17 @@ pub struct Machine {
     pub ip: IpAddr,
     region: usize,
     pub state: Mutex<State>,
+    pub speed: watch::Sender<Speed>,
+}
+
+/// How long a disk takes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Speed {
+    Normal,
+    /// Each call takes up to this many milliseconds.
+    Slow(u64),
+    /// No change ends, but reads do.
+    Stalled,
 }
 
 #[derive(Default)]
@@ -46,6 +60,25 @@ pub struct State {
     pub takes_callers: bool,
 }
 
+impl Machine {
+    /// Waits for as long as one call of the disk takes.
+    pub fn delay(&self, access: Access) -> BoxFuture<'static, ()> {
+        let mut speed = self.speed.subscribe();
+        let most = match (*speed.borrow(), access) {
+            (Speed::Slow(most), _) => most,
+            (_, Access::Read) => 1,
+            (_, Access::Write) => 8,
+        };
+        let done = tokio::time::sleep(Duration::from_millis(rand::random_range(0..=most)));
+        async move {
+            done.await;
+            // The sender lives as long as the run.
+            drop(speed.wait_for(|speed| access == Access::Read || *speed != Speed::Stalled).await);
+        }
+        .boxed()
+    }
+}
+
 /// Creates the machines, and puts the nodes of this process on them.
 pub fn install(plan: &Plan) -> &'static [Machine] {
     let machines = plan.nodes.iter().zip(1..).map(|(node, number)| Machine {
@@ -53,6 +86,7 @@ pub fn install(plan: &Plan) -> &'static [Machine] {
         ip: Ipv4Addr::new(198, 51, 100, number).into(),
         region: node.region,
         state: Mutex::default(),
+        speed: watch::Sender::new(Speed::Normal),
     });
     simulator::install(&Turmoil);
     time::simulate(wall_clock);
@@ -116,6 +150,11 @@ impl Simulator for Turmoil {
             }
             task.poll_unpin(context)
         }))
+    }
+
+    fn disk_delay(&self) -> BoxFuture<'static, ()> {
+        let slow = current().filter(|machine| *machine.speed.borrow() != Speed::Normal);
+        OptionFuture::from(slow.map(|machine| machine.delay(Access::Write))).map(drop).boxed()
     }
 }
 

@@ -9,11 +9,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::bail;
-use futures::future::BoxFuture;
-use futures::{FutureExt, StreamExt};
+use futures::StreamExt;
 use tokio::io::AsyncReadExt;
 use tokio::runtime::Handle;
-use tokio::sync::watch;
 use tokio_util::either::Either;
 use turmoil::net::TcpStream;
 use waystation::admin::Dismissals;
@@ -28,7 +26,7 @@ use waystation::runtime::drain_state::DrainState;
 use waystation::runtime::outbox::Outbox;
 use waystation_store::Opening;
 use waystation_store::backup::FirstStart;
-use waystation_store::volume::{Access, MountedVolume, Volume};
+use waystation_store::volume::{MountedVolume, Volume};
 
 use crate::machine::{self, Machine};
 use crate::plan::{Habit, Plan};
@@ -72,16 +70,6 @@ impl Disk {
     }
 }
 
-/// How long a store takes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Speed {
-    Normal,
-    /// Each call takes up to this many milliseconds.
-    Slow(u64),
-    /// No change ends, but reads do.
-    Stalled,
-}
-
 /// The parts of a node that serves, for the operator.
 #[derive(Clone)]
 pub struct Process {
@@ -100,7 +88,6 @@ pub struct Node {
     pub store_bytes: u64,
     pub is_in_memory: bool,
     pub disk: RefCell<Disk>,
-    pub speed: watch::Sender<Speed>,
     /// `Some` from the moment at which the node is ready until it has stopped.
     pub process: RefCell<Option<Process>>,
     /// Whether a fault is using the node.
@@ -118,7 +105,6 @@ impl Node {
             store_bytes: own.store_bytes,
             is_in_memory: own.is_in_memory,
             disk: Disk::empty()?.into(),
-            speed: watch::Sender::new(Speed::Normal),
             process: RefCell::default(),
             is_taken: Cell::default(),
             settings: settings(plan, machines, number),
@@ -177,8 +163,8 @@ impl Node {
     fn mount(&self) -> SimulatedDisk {
         let mut disk = self.disk.borrow_mut();
         disk.volume = if self.is_in_memory { Arc::default() } else { disk.volume.copy().into() };
-        let speed = self.speed.subscribe();
-        let store = Arc::new(MountedVolume::new(disk.volume.clone(), move |access| delay(speed.clone(), access)));
+        let machine = self.machine;
+        let store = Arc::new(MountedVolume::new(disk.volume.clone(), move |access| machine.delay(access)));
         SimulatedDisk {
             records: store.clone(),
             mailboxes: store,
@@ -186,21 +172,6 @@ impl Node {
             first_start: std::mem::replace(&mut disk.first_start, FirstStart::NoList),
         }
     }
-}
-
-fn delay(mut speed: watch::Receiver<Speed>, access: Access) -> BoxFuture<'static, ()> {
-    let most = match (*speed.borrow(), access) {
-        (Speed::Slow(most), _) => most,
-        (_, Access::Read) => 1,
-        (_, Access::Write) => 8,
-    };
-    let done = tokio::time::sleep(Duration::from_millis(rand::random_range(0..=most)));
-    async move {
-        done.await;
-        // The sender lives as long as the run.
-        drop(speed.wait_for(|speed| access == Access::Read || *speed != Speed::Stalled).await);
-    }
-    .boxed()
 }
 
 async fn serve(edge: Edge, mailbox: MailboxService, mut tcp: TcpStream) {

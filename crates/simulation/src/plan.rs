@@ -23,7 +23,7 @@ pub enum Fault {
     Partition,
     /// Two nodes cannot reach each other, or only by gossip.
     Cut,
-    /// A store answers late, or not at all.
+    /// A disk answers late, or not at all. That holds up the store and the small files beside it.
     SlowStore,
     /// The clocks differ, and are set now and then.
     WrongClock,

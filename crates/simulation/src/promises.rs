@@ -79,6 +79,8 @@ impl World {
     /// A node has said that it is full. It may only if it cannot move blobs to a neighbour.
     pub fn check_full(&self, node: usize, number: usize) {
         let has_room = |other: usize| {
+            // Moves may have filled it since the last look into the stores.
+            self.note_fill(&self.nodes[other]);
             let is_empty = self.last_filled[other].get() + RECOVERY < trace::now();
             is_empty && !self.troubles.borrow().recent(RECOVERY).any(|trouble| trouble.parts(node, other))
         };

@@ -156,6 +156,7 @@ impl World {
             (0..self.plan.active_users).map(|it| spawn_local(users::live(self.clone(), it))).collect();
         clients.extend(self.plan.has(Habit::Intrude).then(|| spawn_local(users::intrude(self.clone()))));
         clients.extend(self.plan.has(Habit::Erase).then(|| spawn_local(faults::erase(self.clone()))));
+        clients.extend(self.plan.faults.contains(&Fault::SlowStore).then(|| spawn_local(faults::strain(self.clone()))));
         let files = (0..3).filter(|_| self.plan.has(Habit::Attach));
         let files: Vec<_> = files.map(|_| spawn_local(attachments::exchange(self.clone()))).collect();
         try_join_all((0..self.plan.concurrent_faults).map(|_| faults::cause(self.clone()))).await?;

@@ -83,12 +83,17 @@ impl World {
         }
     }
 
+    /// Notes the time if a store is more than two fifths full.
+    pub fn note_fill(&self, node: &Node) {
+        if usage(node).bytes > node.store_bytes * 2 / 5 {
+            self.last_filled[node.number].set(trace::now());
+        }
+    }
+
     /// No store passes a limit, unless an evacuation has needed the room.
     fn check_room(&self, node: &Node, messages: impl Iterator<Item = usize>) {
         let (history, used, name) = (self.history.borrow(), usage(node).bytes, node.name());
-        if used > node.store_bytes * 2 / 5 {
-            self.last_filled[node.number].set(trace::now());
-        }
+        self.note_fill(node);
         if history.has_evacuated {
             return;
         }

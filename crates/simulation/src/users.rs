@@ -139,12 +139,17 @@ impl<'a> Visit<'a> {
         let (is_prompt, acknowledges) = (is_prompt && !is_restless, acknowledges && !is_restless);
         let (world, mut next) = (self.world, Instant::now() + random_time(0..=3_000));
         let mut change = pin!(world.next_change());
+        // Some ask again and again while their backlog is incomplete, and so meet the moment at which that changes.
+        let is_insistent = rand::random();
         while Instant::now() < end && has_faults() {
             tokio::select! {
                 frame = self.connection.next() => self.handle(frame?),
                 () = sleep_until(next) => {
                     next += random_time(500..=6_000);
                     self.act(acknowledges).await?;
+                }
+                () = linger(100..=1_000), if is_insistent && self.asked.is_none() && !self.is_complete => {
+                    self.ask_for_backlog().await?;
                 }
                 node = &mut change, if is_restless => {
                     if world.plan.has(Habit::Purge) && rand::random() {
@@ -174,11 +179,7 @@ impl<'a> Visit<'a> {
                 self.world.history.borrow_mut().refusals.insert((self.user, sender));
                 self.connection.send(&new_id(), json!({ "type": "RefuseSender", "blob_id": blob }), &[]).await
             }
-            3..=5 if self.asked.is_none() => {
-                self.note("asks for the backlog again");
-                self.asked = Some(trace::now());
-                self.connection.send(&new_id(), json!({ "type": "CatchUp" }), &[]).await
-            }
+            3..=5 if self.asked.is_none() => self.ask_for_backlog().await,
             6..=9 if acknowledges => self.acknowledge().await,
             _ => {
                 let (to, is_chained, mut last) = (rand::random_range(0..plan.users), rand::random::<bool>(), None);
@@ -191,6 +192,12 @@ impl<'a> Visit<'a> {
                 Some(())
             }
         }
+    }
+
+    async fn ask_for_backlog(&mut self) -> Option<()> {
+        self.note("asks for the backlog again");
+        self.asked = Some(trace::now());
+        self.connection.send(&new_id(), json!({ "type": "CatchUp" }), &[]).await
     }
 
     async fn purge(&mut self) -> Option<()> {
