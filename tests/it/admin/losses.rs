@@ -180,7 +180,9 @@ async fn a_node_that_stops_just_after_its_first_blob_is_missed() {
 async fn a_volume_that_returns_delivers_what_sessions_have_missed_and_not_what_they_have_acknowledged() {
     let [other, mut node] = Machine::cluster().await;
     let store = async |node: &Machine, to, message: &str| {
-        TestMailbox::plain(node.public(), &id('a')).await.store(message, &id(to), message.as_bytes()).await;
+        // Each message has its own sender, who therefore gets no receipt for an earlier one.
+        let sender = hex::encode(format!("{message:32}"));
+        TestMailbox::plain(node.public(), &sender).await.store(message, &id(to), message.as_bytes()).await;
     };
     let mut early = Application::open(other.public(), handshake(&id('b'))).await;
     early.backlog().await;

@@ -256,7 +256,8 @@ async fn regions_with_a_secret_are_rolled_up_and_back_one_after_the_other() {
         for (from, to) in [(0, 1), (1, 0)] {
             let recipient = format!("{:064}", 2 * step + from);
             TestMailbox::plain(regions[from].public, &id('a')).await.store("m", &recipient, b"x").await;
-            TestMailbox::plain(regions[to].public, &recipient).await.expect_blob(b"x").await;
+            // A receipt could reach the sender's next connection before its `Stored`.
+            TestMailbox::quiet(regions[to].public, &recipient).await.expect_blob(b"x").await;
         }
     }
 }

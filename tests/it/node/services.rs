@@ -136,7 +136,7 @@ async fn nodes_own_names_of_services_that_they_do_not_serve() {
         assert_eq!(agent.expect_response(&request).await, "EjRW");
 
         let mut recipient = TestMailbox::proven(nodes[1].public, number).await;
-        TestMailbox::plain(nodes[0].public, &id('a')).await.store("m", &proven_id(number), b"x").await;
+        TestMailbox::plain(nodes[0].public, &format!("{number:064}")).await.store("m", &proven_id(number), b"x").await;
         recipient.expect_blob(b"x").await;
     }
 }
