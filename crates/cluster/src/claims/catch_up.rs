@@ -118,6 +118,17 @@ impl Claims {
             && self.inner.progress.lock().caught_up.as_ref().is_some_and(has_same_nodes)
     }
 
+    /// Waits until this store [has all](Self::has_all) bindings, and returns false if that takes longer than `limit`.
+    pub async fn has_all_within(&self, limit: Duration) -> bool {
+        // The answer also depends on the view and on the regions, so no single event announces it.
+        let has_all = async {
+            while !self.has_all() {
+                tokio::time::sleep(limit / 40).await;
+            }
+        };
+        tokio::time::timeout(limit, has_all).await.is_ok()
+    }
+
     /// Reports that frames between this node and `node` may have been lost. If `node` is the upstream, the two stores
     /// are compared again.
     pub(crate) fn may_have_missed(&self, node: &NodeRun) {

@@ -56,6 +56,7 @@ impl Offload {
     /// `client`: the owner of the device, for a device mailbox.
     async fn move_one_in(&self, client: Option<&str>, blob: TransferBlob) -> Result<(), StoreError> {
         let arrival = Arrival { blob, client: client.map(str::to_owned), spared_by: Vec::new() };
+        let _importing = self.purges.importing.read().await;
         if self.is_purged(&arrival).await? {
             return Ok(());
         }

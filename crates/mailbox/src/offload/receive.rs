@@ -13,7 +13,7 @@ use crate::nodes::convert;
 use crate::purges::Subject;
 use crate::span::Timer;
 use waystation_cluster::index::Topic;
-use waystation_cluster::proto::{MailCopies, MailMoveOutcome, MailMoved, MailMoving, frame::Body};
+use waystation_cluster::proto::{MailCopies, MailMoveOutcome, MailMoved, MailMoving, MailPurge, frame::Body};
 use waystation_cluster::roll::Whom;
 use waystation_domain::clock::Millis;
 use waystation_domain::mailbox::{BlobId, BlobPosition, MailboxKey, Quota, QuotaExceeded, Stamp, Usage, charge};
@@ -133,12 +133,7 @@ impl Offload {
             return Ok(vec![(MailMoveOutcome::Closed, None); moving.len()]);
         }
         // A store that lacks the bindings of these blobs would give them to anybody.
-        let has_bindings = async {
-            while from == Origin::Node && !self.context.cluster.claims.has_all() {
-                tokio::time::sleep(BINDINGS_WAIT / 40).await;
-            }
-        };
-        if tokio::time::timeout(BINDINGS_WAIT, has_bindings).await.is_err() {
+        if from == Origin::Node && !self.context.cluster.claims.has_all_within(BINDINGS_WAIT).await {
             return Ok(vec![(MailMoveOutcome::Full, None); moving.len()]);
         }
         // These blobs keep the timestamps of another clock, so a purge that this store learnt later might hit them wrongly.
@@ -174,6 +169,7 @@ impl Offload {
         }
         let known = taking.iter().map(|one| one.as_ref().map(|it| (it.blob.mailbox, it.blob.position.id.message())));
         let existing = if from.is_near() { Vec::new() } else { self.existing_copies(known).await };
+        let _importing = self.purges.importing.read().await;
         // The purge time is by this node's clock, which may differ from that of the blob's node. So the blob is only
         // refused; its node gets the purge itself.
         let purged =
@@ -213,7 +209,9 @@ impl Offload {
     /// Whether a purge that this store knows may cover a blob.
     pub(super) async fn is_purged(&self, Arrival { blob, client, spared_by }: &Arrival) -> Result<bool, StoreError> {
         let purges = self.purges.all_of(&blob.mailbox, client.as_deref()).await?;
-        Ok(purges.iter().any(|purge| blob.position.id.time().0 <= purge.until_ms && !spared_by.contains(&purge.epoch)))
+        let is_withdrawal = |purge: &MailPurge| blob.mailbox.is_attachment() && !purge.erases;
+        let covers = |purge: &MailPurge| is_withdrawal(purge) || blob.position.id.time().0 <= purge.until_ms;
+        Ok(purges.iter().any(|purge| covers(purge) && !spared_by.contains(&purge.epoch)))
     }
 
     /// Whether accepting a blob of `bytes` would only force this store to offload one of its own, although the offering

@@ -1,7 +1,10 @@
 //! Runs with one federated cluster that has room, and does not answer.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
+use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::join_all;
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
@@ -10,7 +13,7 @@ use tokio::runtime::Builder;
 use tokio::task::spawn_blocking;
 
 use super::journal::{Item, JournalEntry};
-use super::receive::Origin;
+use super::receive::{Arrival, Origin};
 use super::select::BATCH;
 use super::send::{OFFER_TIMEOUT, Transfer};
 use super::{Goal, Offload, codec};
@@ -19,11 +22,16 @@ use crate::context::tests::{context, sharing};
 use crate::local_store::{BlobHeader, Target};
 use crate::parts::Parts;
 use crate::purges::Subject;
-use waystation_cluster::proto::{MailMoveOutcome, MailMoving};
+use waystation_cluster::proto::{MailMoveOutcome, MailMoving, MailPurge};
+use waystation_cluster::purges::PURGES;
 use waystation_cluster::testing::FakeClient;
 use waystation_config::{Config, FederationConfig};
 use waystation_domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, SenderKey};
-use waystation_store::{Mailboxes, MemoryMailboxes, MemoryRecords, NewBlob, Put, Records, RocksStore, TransferBlob};
+use waystation_platform::time;
+use waystation_store::testing::Hooks;
+use waystation_store::{
+    Mailboxes, MemoryMailboxes, MemoryRecords, NewBlob, Put, Records, RocksStore, StoreError, TransferBlob,
+};
 
 /// A node that is federated with that cluster.
 fn node(blobs: &Arc<dyn Mailboxes>, records: Arc<dyn Records>) -> (Parts, Arc<Offload>) {
@@ -144,7 +152,7 @@ async fn a_node_offers_nothing_while_another_of_its_store_has_the_lease() {
     let [(parts, a), (_, b)] = siblings();
     one_blob(&parts).await;
     let _moving = a.lease.acquire().await.unwrap();
-    assert!(tokio::time::timeout(std::time::Duration::from_secs(60), b.relieve(true)).await.is_err());
+    assert!(tokio::time::timeout(Duration::from_secs(60), b.relieve(true)).await.is_err());
     assert_eq!(a.journal.entries().await.unwrap(), []);
     a.relieve(true).await.unwrap();
     assert_eq!(b.journal.entries().await.unwrap().len(), 1);
@@ -170,4 +178,57 @@ async fn a_blob_that_a_purge_has_spared_is_accepted_although_it_seems_to_predate
         let moving = MailMoving { spared_by: vec![spared_by], ..codec::encode(&blob, 0, source.context.moment()) };
         assert_eq!(offload.receive(vec![moving], Origin::Node).await[0].outcome(), outcome);
     }
+}
+
+/// The first look-up of a purge is slow to return what it has found. A longer jump of the paused clock would look as
+/// if the wall clock had been set back.
+#[derive(Default)]
+struct SlowPurgeLookup {
+    has_begun: AtomicBool,
+    is_running: AtomicBool,
+}
+
+#[async_trait]
+impl Hooks for SlowPurgeLookup {
+    async fn before_get(&self, key: &[u8]) -> Result<(), StoreError> {
+        let is_first = key.starts_with(PURGES) && !self.has_begun.swap(true, Ordering::Relaxed);
+        self.is_running.store(is_first, Ordering::Relaxed);
+        Ok(())
+    }
+
+    async fn after_get(&self) {
+        if self.is_running.swap(false, Ordering::Relaxed) {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_erasure_ends_only_after_the_imports_that_have_not_seen_it() {
+    let [(source, _), _] = siblings();
+    let blob = one_blob(&source).await;
+    let blobs: Arc<dyn Mailboxes> = Arc::new(MemoryMailboxes::new());
+    let (target, offload) = node(&blobs, Arc::new((MemoryRecords::new(1 << 20), SlowPurgeLookup::default())));
+    let moving = vec![codec::encode(&blob, 1, source.context.moment())];
+    let receiving = tokio::spawn(async move { offload.receive(moving, Origin::Cluster).await[0].outcome() });
+    tokio::time::sleep(Duration::from_millis(10)).await;
+    let erasure =
+        MailPurge { until_ms: time::now().0, epoch: 1, erases: true, ..Subject::Mailbox(blob.mailbox).purge() };
+    target.purges.apply(&erasure).await.unwrap();
+    assert!(receiving.is_finished());
+    assert_eq!(blobs.usage().await.unwrap().blobs, 0);
+    assert_eq!(receiving.await.unwrap(), MailMoveOutcome::Moving);
+}
+
+#[tokio::test]
+async fn a_withdrawal_deletes_and_refuses_chunks_that_seem_to_be_later() {
+    let [(Parts { context, store, purges, .. }, offload), _] = siblings();
+    let mailbox = MailboxKey::attachment(&[1; 32], &[2; 32]);
+    let chunk = crate::attachments::blob(mailbox, 1, SenderKey([1; 16]), "chunk".into(), None);
+    let message = chunk.message;
+    store.blobs.put(chunk, Quota::UNLIMITED, context.moment()).await.unwrap();
+    let blob = store.blob_of(mailbox, message).await.unwrap().unwrap();
+    let withdrawal = MailPurge { until_ms: time::now().0 - 60_000, epoch: 1, ..Subject::Mailbox(mailbox).purge() };
+    assert_eq!(purges.apply(&withdrawal).await.unwrap().deleted, 1);
+    assert_eq!(offload.is_purged(&Arrival { blob, client: None, spared_by: Vec::new() }).await, Ok(true));
 }

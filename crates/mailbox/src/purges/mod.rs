@@ -103,6 +103,8 @@ pub struct Purges {
     /// Lets one purge of a mailbox run at a time, so that none reports before the other has counted. The locks are
     /// striped by the first byte of the mailbox's key.
     deleting: [tokio::sync::Mutex<()>; 256],
+    /// Is read from the moment at which blobs from another store are checked for purges until they are stored.
+    pub importing: tokio::sync::RwLock<()>,
     /// Purges that are void here because this store binds their routing token to another key. They are kept because,
     /// after a partition, the author's binding may still arrive and win.
     contested: Mutex<HashMap<Principal, MailPurge>>,
@@ -120,6 +122,7 @@ impl Purges {
             underway: Mutex::default(),
             compared_at: AtomicU64::default(),
             deleting: std::array::from_fn(|_| tokio::sync::Mutex::default()),
+            importing: tokio::sync::RwLock::default(),
             contested: Mutex::default(),
         })
     }
@@ -199,6 +202,10 @@ impl Purges {
             return Ok(Purged { deleted, is_safe: true });
         }
         let is_safe = self.records.add(subject, &purge).await?;
+        if purge.erases {
+            // The operator is told that this store has none of the mail, so none may still be on its way in.
+            drop(self.importing.write().await);
+        }
         if is_safe && is_covered.is_none() {
             // Delete once more. A blob or a record that was moved here between the first deletion and the purge's
             // record was not recognized as purged.
@@ -290,7 +297,11 @@ impl Purges {
         for mailbox in &mailboxes {
             let _deleting = self.deleting[usize::from(mailbox.0[0])].lock().await;
             self.recent.lock().add(*mailbox, purge.epoch);
-            let count = self.store.purge(*mailbox, until).await?;
+            let count = match mailbox.is_attachment() {
+                // The id of a withdrawn attachment is never used again, so no clock must spare a part of it.
+                true => self.store.purge_all(*mailbox).await?,
+                false => self.store.purge(*mailbox, until).await?,
+            };
             deleted += self.recent.lock().count(mailbox, purge, count);
         }
         if let Subject::Devices(client) = subject
