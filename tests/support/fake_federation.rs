@@ -30,6 +30,8 @@ pub struct FakeFederation {
     fails: Mutex<Box<Fails>>,
     never_answers: AtomicBool,
     is_patient: AtomicBool,
+    is_relinking: AtomicBool,
+    is_link_awaited: AtomicBool,
     /// Clusters that answer neither offers nor requests.
     silent: Mutex<Vec<ClusterName>>,
     /// Number of offers to them.
@@ -54,6 +56,8 @@ impl FakeFederation {
             fails: Mutex::new(Box::new(|_| false)),
             never_answers: AtomicBool::new(false),
             is_patient: AtomicBool::new(false),
+            is_relinking: AtomicBool::new(false),
+            is_link_awaited: AtomicBool::new(false),
             silent: Mutex::default(),
             unanswered: AtomicUsize::new(0),
             full: Mutex::default(),
@@ -107,6 +111,16 @@ impl FakeFederation {
         self.is_patient.store(true, Ordering::Relaxed);
     }
 
+    /// Refuses requests and reads as if a draining node had just ended the link, for as long as the test wants.
+    pub fn set_relinking(&self, is_relinking: bool) {
+        self.is_relinking.store(is_relinking, Ordering::Relaxed);
+    }
+
+    /// Whether the node has noticed that.
+    pub fn is_link_awaited(&self) -> bool {
+        self.is_link_awaited.load(Ordering::Relaxed)
+    }
+
     /// Answers such requests with an error.
     pub fn fail(&self, fails: impl FnMut(&Body) -> bool + Send + 'static) {
         *self.fails.lock() = Box::new(fails);
@@ -142,6 +156,12 @@ impl FederationClient for FakeFederation {
         self.real.serving_clusters()
     }
 
+    fn is_relinking(&self, cluster: &ClusterName) -> bool {
+        let is_relinking = self.is_relinking.load(Ordering::Relaxed);
+        self.is_link_awaited.fetch_or(is_relinking, Ordering::Relaxed);
+        is_relinking || self.real.is_relinking(cluster)
+    }
+
     fn send(&self, cluster: &ClusterName, store: Option<&StoreId>, body: Body) -> Result<(), LinkRefused> {
         self.real.send(cluster, store, body)
     }
@@ -153,6 +173,9 @@ impl FederationClient for FakeFederation {
         body: Body,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<reply::Body, AskError>> {
+        if self.is_relinking.load(Ordering::Relaxed) {
+            return async { Err(LinkRefused::Gone.into()) }.boxed();
+        }
         if self.never_answers.load(Ordering::Relaxed) {
             return std::future::pending().boxed();
         }
@@ -176,6 +199,9 @@ impl FederationClient for FakeFederation {
         what: PullRequest,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<PullPage, AskError>> {
+        if self.is_relinking.load(Ordering::Relaxed) {
+            return async { Err(LinkRefused::Gone.into()) }.boxed();
+        }
         self.real.pull(cluster, store, what, timeout)
     }
 

@@ -82,6 +82,10 @@ pub trait FederationClient: Send + Sync {
     /// such a link may be up in a moment.
     fn serving_clusters(&self) -> Vec<ClusterName>;
 
+    /// Whether a cluster lacks its link only because the linked node has just begun to drain, and another is about to
+    /// take over. This ends after a few seconds, even if no other does.
+    fn is_relinking(&self, cluster: &ClusterName) -> bool;
+
     /// Sends a message to a cluster: to one store of it, or to the cluster as a whole.
     ///
     /// # Errors
@@ -231,6 +235,19 @@ impl FederationApi {
     pub fn reachable_clusters(&self) -> BTreeSet<ClusterName> {
         let serving = self.client.get().map(|client| client.serving_clusters()).unwrap_or_default();
         self.linked_clusters().into_iter().chain(serving).collect()
+    }
+
+    /// See [`FederationClient::is_relinking`].
+    #[must_use]
+    pub fn is_relinking(&self, cluster: &ClusterName) -> bool {
+        self.client.get().is_some_and(|client| client.is_relinking(cluster))
+    }
+
+    /// Waits while a cluster is relinking.
+    pub async fn await_link(&self, cluster: &ClusterName) {
+        while self.is_relinking(cluster) {
+            sleep(RECONNECT_PAUSE).await;
+        }
     }
 
     /// See [`FederationClient::cluster_with`].

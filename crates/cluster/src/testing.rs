@@ -56,6 +56,10 @@ impl FederationClient for FakeClient {
         vec![eu()]
     }
 
+    fn is_relinking(&self, _: &ClusterName) -> bool {
+        false
+    }
+
     fn send(&self, _: &ClusterName, _: Option<&StoreId>, _: Body) -> Result<(), LinkRefused> {
         Err(LinkRefused::Gone)
     }

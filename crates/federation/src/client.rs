@@ -47,6 +47,10 @@ impl FederationClient for Federation {
         self.names(FederatedCluster::serves)
     }
 
+    fn is_relinking(&self, cluster: &ClusterName) -> bool {
+        self.cluster(cluster).is_ok_and(|cluster| cluster.is_relinking())
+    }
+
     fn send(&self, cluster: &ClusterName, store: Option<&StoreId>, body: Body) -> Result<(), LinkRefused> {
         self.cluster(cluster)?.push(wrap(store, body))
     }

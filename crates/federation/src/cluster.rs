@@ -91,6 +91,8 @@ struct State {
     since: Millis,
     /// Since when it is down, by the monotonic clock.
     down_since: Millis,
+    /// When a draining node has last ended the link, by the same clock.
+    left_at: Option<Millis>,
 }
 
 impl State {
@@ -259,6 +261,17 @@ impl FederatedCluster {
         is_linked && !state.capacity.is_some_and(|capacity| capacity.draining)
     }
 
+    /// Records that the linked node ends the link because it drains.
+    pub fn node_leaves(&self) {
+        self.state.lock().left_at = Some(time::monotonic());
+    }
+
+    /// Whether that was a moment ago, the cluster has other nodes in service, and none of them has answered yet.
+    pub fn is_relinking(&self) -> bool {
+        let left_at = self.state.lock().left_at;
+        left_at.is_some_and(|at| time::monotonic().since(at) < RECONNECT_GRACE) && self.serves() && !self.is_up()
+    }
+
     /// How much it stores, if the link is up and the cluster is not draining.
     pub fn storage_capacity(&self) -> Option<StorageCapacity> {
         let state = self.state.lock();
@@ -372,6 +385,16 @@ mod tests {
         let cluster = cluster();
         cluster.state.lock().since = Millis(0);
         assert!(cluster.serves());
+    }
+
+    #[test]
+    fn a_cluster_is_relinking_only_if_a_node_has_left_and_others_serve() {
+        let cluster = cluster();
+        assert!(!cluster.is_relinking());
+        cluster.node_leaves();
+        assert!(cluster.is_relinking());
+        cluster.set_capacity(Capacity { draining: true, ..Capacity::default() });
+        assert!(!cluster.is_relinking());
     }
 
     #[test]

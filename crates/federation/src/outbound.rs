@@ -181,7 +181,10 @@ async fn call(
         while let Some(batch) = answers.message().await? {
             for frame in reassembly.frames(batch).await? {
                 match frame.body {
-                    Some(frame::Body::Leaving(_)) => return Err(CallError::Draining),
+                    Some(frame::Body::Leaving(_)) => {
+                        cluster.node_leaves();
+                        return Err(CallError::Draining);
+                    }
                     Some(frame::Body::Report(report)) => {
                         inner.store_report(cluster, report);
                         if !inner.is_only_link(cluster) {

@@ -261,12 +261,6 @@ impl AccessControl {
         }
     }
 
-    /// Makes all sessions ask a federated cluster for its consent again, because it may have bound their names while
-    /// its link was down.
-    pub fn forget_consents_of(&self, cluster: &ClusterName) {
-        self.sessions.all().for_each(|session| session.forget_consent_of(cluster));
-    }
-
     /// Asks a federated cluster that does not copy its bindings here which names it owns, and denies access to sessions
     /// under those names that have no proof. Fails with [`LinkRefused::Full`] if that must be retried.
     pub async fn check_owners_at(&self, cluster: &ClusterName) -> Result<(), LinkRefused> {

@@ -1,9 +1,12 @@
 //! A cluster, or one node of it, drains: federated clusters are notified, and reconnect to other nodes.
 
+use serde_json::json;
 use tonic::Code;
 use waystation::admin::proto::{DrainRequest, UndrainRequest};
 
 use crate::support::admin::{LONG_DRAIN, admin, printed};
+use crate::support::application::{Application, handshake};
+use crate::support::fake_federation::FakeFederation;
 use crate::support::federation::{federated_clusters, federation_settings, is_federated, other_cluster, two_clusters};
 use crate::support::metrics::metric;
 use crate::support::{SEED, TcpProxy, TestAgent, TestMailbox, TestNode, TestVault, VAULT, id, until};
@@ -78,4 +81,39 @@ async fn callers_of_a_draining_node_connect_to_another_node_at_once() {
     admin(&us[0]).await.drain(DrainRequest { timeout_secs: Some(0), ..LONG_DRAIN }).await.unwrap();
     until("the other node answers", || other_cluster(&eu).up && other_cluster(&eu).relay_id != first).await;
     assert_eq!(metric(eu.public, &failed).await, failures);
+}
+
+#[tokio::test]
+async fn later_blobs_wait_while_the_link_to_the_region_with_earlier_ones_is_replaced() {
+    let (us, eu) = two_clusters(&[], [&[], &[]]).await;
+    let federation = FakeFederation::transparent(&eu);
+    let mut recipient = TestMailbox::quiet(eu.public, &id('b')).await;
+    TestMailbox::plain(us.public, &id('a')).await.store("0", &id('b'), b"first").await;
+    recipient.expect_blob(b"first").await;
+
+    federation.set_relinking(true);
+    // It is too large to come with its announcement.
+    let large = vec![1; 100_000];
+    TestMailbox::plain(us.public, &id('a')).await.store("1", &id('b'), &large).await;
+    until("it cannot be read", || federation.is_link_awaited()).await;
+    TestMailbox::plain(eu.public, &id('a')).await.store("2", &id('b'), b"last").await;
+    recipient.settle().await;
+    federation.set_relinking(false);
+    recipient.expect_blobs(&[large, b"last".to_vec()]).await;
+}
+
+#[tokio::test]
+async fn a_backlog_is_complete_although_the_link_to_its_region_is_replaced_during_the_search() {
+    let (us, eu) = two_clusters(&[], [&[], &[]]).await;
+    TestMailbox::plain(us.public, &id('a')).await.store("m", &id('b'), b"x").await;
+    let federation = FakeFederation::transparent(&eu);
+    let mut recipient = Application::open(eu.public, handshake(&id('b'))).await;
+    assert_eq!(recipient.backlog().await.0, [b"x"]);
+
+    federation.set_relinking(true);
+    recipient.send("c", &json!({"type": "CatchUp"}), b"").await;
+    recipient.expect("Pong").await;
+    until("the search has failed", || federation.is_link_awaited()).await;
+    federation.set_relinking(false);
+    assert_eq!(recipient.backlog().await, (vec![], "complete".to_owned()));
 }

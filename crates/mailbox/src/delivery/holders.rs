@@ -9,7 +9,9 @@ use futures::future::join_all;
 
 use super::{Delivery, RETRY, Recipient, Stop};
 use crate::acks::KnownMessages;
-use crate::session::{ExpectedAck, Holder, MailboxKind, PendingAck, PendingMarks, QueuedMarks, Receipts, Session};
+use crate::session::{
+    ExpectedAck, Holder, Location, MailboxKind, PendingAck, PendingMarks, QueuedMarks, Receipts, Session,
+};
 use waystation_cluster::links::AskError;
 use waystation_cluster::purges::Subject;
 use waystation_domain::clock::Millis;
@@ -74,14 +76,15 @@ impl Delivery {
         Ok(known)
     }
 
-    /// Fails with [`Stop::Stale`] if the batch has blobs of a distant holder that is gone or not readable yet.
-    /// The check before a pull is not enough, because inline and prefetched blobs did not come from a recent
-    /// pull.
-    pub(super) fn check_distant(&self, to: Recipient<'_>, batch: &[(Holder, StoredBlob)]) -> Result<(), Stop> {
-        let holders = batch.chunk_by(|(a, _), (b, _)| a == b).map(|part| part[0].0);
-        let mut distant = holders.filter(|holder| to.session.delivery.lock().is_distant(*holder));
-        let are_readable = distant.all(|holder| self.nodes.readable_holder(to.session, holder).is_some());
-        if are_readable { Ok(()) } else { Err(Stop::Stale) }
+    /// Waits for the new links to the holders that were left out for lack of one, and then fails with [`Stop::Stale`],
+    /// because their blobs may belong before the batch. A node's drain is no outage, so it must not change the order.
+    pub(super) async fn await_links(&self, to: Recipient<'_>) -> Result<(), Stop> {
+        let relinking = std::mem::take(&mut to.session.delivery.lock().relinking);
+        for (cluster, store) in &relinking {
+            self.context.cluster.federation.await_link(cluster).await;
+            to.session.delivery.lock().add_holder(Some(&Location::Federated(cluster.clone(), store.clone())), to.kind);
+        }
+        if relinking.is_empty() { Ok(()) } else { Err(Stop::Stale) }
     }
 
     /// Deletes a copy of a message that is already acknowledged.
@@ -215,15 +218,17 @@ impl Delivery {
     /// announces a blob, or a link comes up.
     pub(super) fn leave_out(self: &Arc<Self>, session: &Arc<Session>, kind: MailboxKind, holder: Holder) {
         self.context.metrics.mailbox.failed_pulls.inc();
-        let failed = {
-            let mut state = session.delivery.lock();
-            state.interrupted(kind, holder);
-            state.failed(holder)
-        };
-        let Some((failures, backoff_id)) = failed else { return };
+        let mut state = session.delivery.lock();
+        if let Some(Location::Federated(cluster, store)) = state.location(holder)
+            && self.context.cluster.federation.is_relinking(&cluster)
+        {
+            state.relinking.insert((cluster, store));
+        }
+        state.interrupted(kind, holder);
+        let Some((failures, backoff_id)) = state.failed(holder) else { return };
+        drop(state);
         let delay = RETRY.0.saturating_mul(1 << failures.min(10)).min(RETRY.1);
-        let this = self.clone();
-        let session = session.clone();
+        let (this, session) = (self.clone(), session.clone());
         self.context.until_stopped(async move {
             drop(tokio::time::timeout(delay, this.retry_now.notified()).await);
             if !session.channel.outbox.is_closed() && session.delivery.lock().end_backoff(holder, backoff_id) {

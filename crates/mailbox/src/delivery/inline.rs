@@ -105,11 +105,11 @@ impl Delivery {
     }
 
     /// Whether the blobs cannot have been purged or have expired since they were announced. Each blob must be young
-    /// enough that this node would still remember a purge of it, and its holder must be readable.
+    /// enough that this node would still remember a purge of it, and its holder must be live.
     fn is_still_deliverable(&self, to: Recipient<'_>, batch: &[(Holder, StoredBlob)]) -> bool {
         let now = time::now();
-        let is_readable = |holder| holder == Holder::Here || self.nodes.readable_holder(to.session, holder).is_some();
-        batch.iter().all(|(holder, blob)| is_fresh(blob.position.id, now, self.max_age()) && is_readable(*holder))
+        let is_live = |holder| holder == Holder::Here || self.nodes.holder(to.session, holder).is_some();
+        batch.iter().all(|(holder, blob)| is_fresh(blob.position.id, now, self.max_age()) && is_live(*holder))
             && !self.purges.may_be_recent(&to.mailbox)
     }
 }

@@ -110,16 +110,8 @@ impl Delivery {
         purges: Arc<Purges>,
         acks: Arc<Acks>,
     ) -> Arc<Self> {
-        Arc::new(Self {
-            context,
-            sessions,
-            store,
-            nodes,
-            purges,
-            acks,
-            missed: Notify::new(),
-            retry_now: Notify::new(),
-        })
+        let (missed, retry_now) = Default::default();
+        Arc::new(Self { context, sessions, store, nodes, purges, acks, missed, retry_now })
     }
 
     /// Wakes all sessions of a mailbox, on every node, because a blob was stored here. `out_of_order`: the blob was
@@ -273,7 +265,14 @@ impl Delivery {
         position: BlobPosition,
     ) -> Result<(), Stop> {
         let Recipient { session, kind, mailbox, memory } = to;
-        if session.delivery.lock().is_backing_off(holder) {
+        // Most moved blobs were delivered before. Fetching each would hold up new mail for as many round trips.
+        let known = session.delivery.lock().check(kind, position.id, holder, &[]);
+        if known == DedupResult::Acknowledged {
+            self.delete_copy(to, holder, position.id.message(), Receipts::None);
+        }
+        if known != DedupResult::New {
+            return Ok(());
+        } else if session.delivery.lock().is_backing_off(holder) {
             session.delivery.lock().add_out_of_order(kind, holder, position);
             return Ok(());
         }
@@ -343,7 +342,7 @@ impl Delivery {
         let known = self.known_messages(to, batch).await?;
         // Check purges after the look-up, which fetches those that this node has missed.
         self.check_purges(to, batch).await?;
-        self.check_distant(to, batch)?;
+        self.await_links(to).await?;
         // With a single holder its cursor suffices to recognize repeats.
         let remember = kind == MailboxKind::Devices
             || self.nodes.has_remotes()

@@ -29,7 +29,7 @@ const MAX_INLINE_COPIES: usize = 3;
 /// only announced.
 pub(super) const MAX_INLINING_BYTES: usize = 16 << 20;
 
-/// A holder cannot be read now: it is gone, has not answered, or has not been brought up to date.
+/// A holder cannot be read now: it is gone, or has not answered.
 #[derive(Debug)]
 pub struct Unreadable;
 
@@ -120,17 +120,9 @@ impl Nodes {
         Ok(pulled.page.blobs.into_iter().next())
     }
 
-    /// Like [`Nodes::holder`], but returns `None` until the holder [is readable](Nodes::is_readable).
-    ///
-    /// This is checked before each pull. It is checked again before a blob from a federated cluster is sent to the
-    /// client, however that blob arrived.
-    pub fn readable_holder(&self, session: &Session, holder: Holder) -> Option<(Remote, StoreId)> {
-        self.holder(session, holder).filter(|(from, _)| self.is_readable(from))
-    }
-
     /// Reads a page of a mailbox from another holder.
     pub async fn pull(&self, session: &Session, holder: Holder, request: PullRequest) -> Result<Pulled, Unreadable> {
-        let (from, store) = self.readable_holder(session, holder).ok_or(Unreadable)?;
+        let (from, store) = self.holder(session, holder).ok_or(Unreadable)?;
         let kind = session.kind_of(&convert::mailbox_from(&request.mailbox).ok_or(Unreadable)?);
         let (timer, sent) = (Timer::start(), time::now());
         let begun = Instant::now();

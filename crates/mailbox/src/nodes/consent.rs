@@ -33,6 +33,6 @@ impl Nodes {
             };
             if author::is_void_by(&reader, key_of).await? { Err(()) } else { Ok(()) }
         };
-        session.consent_of(cluster, kind).get_or_try_init(ask).await.is_ok()
+        session.consent_of(cluster, self.pending.link_to(cluster), kind).get_or_try_init(ask).await.is_ok()
     }
 }

@@ -66,11 +66,13 @@ impl Nodes {
             // Ask for the cluster's consent in parallel. The delivery needs it, and asking only then would cost another
             // round trip.
             let consent = async |kind| may_read && self.has_consent(session, kind, &cluster).await;
-            let (_, _, is_complete) = tokio::join!(
-                consent(MailboxKind::Blobs),
-                consent(MailboxKind::Devices),
-                self.find_holders_in(&cluster, session, may_read)
-            );
+            let find = || self.find_holders_in(&cluster, session, may_read);
+            let (_, _, mut is_complete) =
+                tokio::join!(consent(MailboxKind::Blobs), consent(MailboxKind::Devices), find());
+            if is_complete.is_none() && self.context.cluster.federation.is_relinking(&cluster) {
+                self.context.cluster.federation.await_link(&cluster).await;
+                is_complete = find().await;
+            }
             if is_complete.is_none() {
                 mailboxes_of(session).iter().for_each(|mailbox| self.request_report(&cluster, mailbox));
             }
@@ -83,9 +85,8 @@ impl Nodes {
 
     /// Asks one federated cluster for a session's holders, and notes them in the session. Returns whether all of that
     /// cluster's stores were reachable, or `None` if the request failed or its reply could not be used in full.
-    async fn find_holders_in(&self, cluster: &ClusterName, session: &Session, may_read: bool) -> Option<bool> {
+    async fn find_holders_in(&self, cluster: &ClusterName, session: &Session, with_pages: bool) -> Option<bool> {
         let remote = Remote::Cluster(cluster.clone());
-        let with_pages = may_read && self.is_readable(&remote);
         let question = Body::MailHolds(MailHolds { mailboxes: convert::mailboxes(&mailboxes_of(session)), with_pages });
         let (timer, sent) = (Timer::start(), time::now());
         let Ok(reply::Body::MailHeld(held)) = self.ask(&remote, question).await else { return None };

@@ -31,7 +31,7 @@ mod subscriptions;
 mod windows;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use tokio::sync::Semaphore;
 
@@ -102,15 +102,6 @@ impl Nodes {
 
     pub fn others(&self) -> Vec<NodeRun> {
         self.context.cluster.view.borrow().others().map(|member| member.run.clone()).collect()
-    }
-
-    /// Whether a remote's blobs may be delivered. A federated cluster may bind names to other keys after each break of
-    /// its link, so its consents must have been forgotten first.
-    pub fn is_readable(&self, from: &Remote) -> bool {
-        match from {
-            Remote::Cluster(cluster) => self.pending.readable(cluster).load(Ordering::Relaxed),
-            _ => self.is_live(from),
-        }
     }
 
     /// Calls `tell` with the other nodes that may have subscribed to a mailbox in the index, now or when its owner has

@@ -30,8 +30,8 @@ pub struct Pending {
     pub resync: Resync<Remote>,
     /// Federated clusters that may have missed purges, and nodes whose purges this one may have missed.
     pub purges: Resync<Remote>,
-    /// Whether the blobs of a federated cluster may be delivered.
-    readable: Mutex<HashMap<ClusterName, Flag>>,
+    /// The number of the latest link to each federated cluster.
+    links: Mutex<HashMap<ClusterName, u64>>,
     /// Whether this store has all purges that a node knew when its latest stream began.
     has_purges: Mutex<HashMap<NodeRun, Flag>>,
     /// The notifications that wait, and the number of positions in them.
@@ -43,14 +43,14 @@ impl Pending {
     /// Begins a resync over a new link to a remote.
     pub fn link_up(&self, to: Remote) {
         if let Remote::Cluster(cluster) = &to {
-            self.readable.lock().insert(cluster.clone(), Flag::default());
+            *self.links.lock().entry(cluster.clone()).or_default() += 1;
             self.purges.restart(to.clone());
         }
         self.resync.restart(to);
     }
 
-    pub fn readable(&self, from: &ClusterName) -> Flag {
-        self.readable.lock().get(from).cloned().unwrap_or_default()
+    pub fn link_to(&self, cluster: &ClusterName) -> u64 {
+        self.links.lock().get(cluster).copied().unwrap_or_default()
     }
 
     /// A stream from a node begins, so purges may have been lost with the one before.
@@ -72,10 +72,6 @@ impl Pending {
 
     pub fn keep(&self, is_live: impl Fn(&NodeRun) -> bool) {
         self.has_purges.lock().retain(|run, _| is_live(run));
-    }
-
-    pub fn remove(&self, cluster: &ClusterName) {
-        self.readable.lock().remove(cluster);
     }
 
     /// Queues a notification: `holder` stores blobs of the mailbox. `out_of_order`: the position of one that arrived

@@ -69,7 +69,6 @@ impl FederationHandler for Handler {
     }
 
     fn cluster_removed(&self, cluster: &ClusterName) {
-        self.0.nodes.pending.remove(cluster);
         self.0.nodes.page_sizes.remove(cluster);
     }
 }

@@ -2,7 +2,6 @@
 //! missed, and exchanges purges.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::{Handler, Server};
@@ -58,15 +57,10 @@ impl Server {
     }
 
     async fn resync(&self, to: &Remote) -> Result<(), LinkRefused> {
-        let Remote::Cluster(cluster) = to else { return self.nodes.send_subscriptions(to).await };
+        self.nodes.send_subscriptions(to).await?;
         // Mail need not wait for a cluster's purges and owners, because each delivery checks the purges of its mailbox
         // and asks for the cluster's consent.
-        let is_readable = self.nodes.pending.readable(cluster);
-        if !is_readable.load(Ordering::Relaxed) {
-            self.access.forget_consents_of(cluster);
-            is_readable.store(true, Ordering::Relaxed);
-        }
-        self.nodes.send_subscriptions(to).await?;
+        let Remote::Cluster(cluster) = to else { return Ok(()) };
         self.access.check_owners_at(cluster).await
     }
 }

@@ -36,7 +36,8 @@ pub struct AccessState {
     devices: Access,
     /// Receipts for the session's own messages, queued until its access is decided.
     receipts: Vec<Bytes>,
-    consents: Vec<(ClusterName, [Consent; 2])>,
+    /// The consents of each cluster, with the number of the link over which they are asked.
+    consents: Vec<(ClusterName, u64, [Consent; 2])>,
 }
 
 impl AccessState {
@@ -112,18 +113,16 @@ impl Session {
         self.channel.outbox.has_room(receipt.len()) && self.channel.send_with(receipt, Timing::AfterThrottle)
     }
 
-    pub fn consent_of(&self, cluster: &ClusterName, kind: MailboxKind) -> Consent {
+    /// Returns a cluster's consent over this link. One from an earlier link does not count, because the cluster may have
+    /// bound the session's names since.
+    pub fn consent_of(&self, cluster: &ClusterName, link: u64, kind: MailboxKind) -> Consent {
         let consents = &mut self.access.lock().consents;
-        let at = consents.iter().position(|(asked, _)| asked == cluster).unwrap_or_else(|| {
-            consents.push((cluster.clone(), Default::default()));
+        consents.retain(|(asked, over, _)| asked != cluster || *over == link);
+        let at = consents.iter().position(|(asked, ..)| asked == cluster).unwrap_or_else(|| {
+            consents.push((cluster.clone(), link, Default::default()));
             consents.len() - 1
         });
-        consents[at].1[kind as usize].clone()
-    }
-
-    /// Makes the session ask a cluster for its consent again.
-    pub fn forget_consent_of(&self, cluster: &ClusterName) {
-        self.access.lock().consents.retain(|(asked, _)| asked != cluster);
+        consents[at].2[kind as usize].clone()
     }
 
     pub fn is_decided(&self) -> bool {

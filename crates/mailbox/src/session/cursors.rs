@@ -3,7 +3,7 @@
 mod distant;
 mod retry;
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use smallvec::SmallVec;
 use tokio::time::Instant;
@@ -14,7 +14,7 @@ use super::mark_delay::{ExpectedAck, MarkDelay};
 use super::pending_marks::PendingMarks;
 use super::recently_sent::{DedupResult, RecentlySent};
 use super::{Holder, Holders, Location, MailboxKind};
-use crate::MAX_PURGE_AUTHORS;
+use crate::{ClusterName, MAX_PURGE_AUTHORS};
 use waystation_domain::clock::Millis;
 use waystation_domain::ids::StoreId;
 use waystation_domain::mailbox::{BlobId, BlobPosition, MessageKey};
@@ -51,6 +51,8 @@ pub struct DeliveryState {
     /// The distant holders that wait until the other clusters have answered too, to which earlier blobs may have been
     /// offloaded.
     pub found: Vec<Found>,
+    /// The distant holders that have failed only because the link to their cluster was being replaced.
+    pub relinking: BTreeSet<(ClusterName, StoreId)>,
 }
 
 /// Cursors of one holder, by [`MailboxKind`].
@@ -200,13 +202,10 @@ impl DeliveryState {
     /// Takes the arrivals that sort before their holder's cursor, in order; later pages contain the others.
     /// Arrivals at a node that waits for its retry are kept until then.
     pub fn take_out_of_order(&mut self, kind: MailboxKind) -> Vec<(Holder, BlobPosition)> {
-        let is_due =
-            |(of, holder, _): &(MailboxKind, Holder, BlobPosition)| *of == kind && !self.is_backing_off(*holder);
-        let (mut due, left): (Vec<_>, Vec<_>) = self.out_of_order.iter().copied().partition(is_due);
+        let (passed, mut left) = (self.take_passed(kind), std::mem::take(&mut self.out_of_order));
+        left.retain(|(of, holder, _)| *of != kind || self.is_backing_off(*holder));
         self.out_of_order = left;
-        due.sort_by_key(|(.., position)| *position);
-        let due = due.into_iter().map(|(_, holder, position)| (holder, position));
-        due.filter(|(holder, position)| self.cursor(kind, *holder).is_some_and(|cursor| *position <= cursor)).collect()
+        passed
     }
 
     /// Takes, in order, the out-of-order arrivals that their holder's cursor has already passed. The others are kept,
