@@ -259,7 +259,9 @@ impl World {
     /// a new disk for a lost one, or do not miss the node. With a new disk, it cannot know that they exist.
     fn check_witnesses(&self, node: &Node, own: Trouble) {
         let is_apart = |other: &Rc<Node>| {
-            let parts = |it: Trouble| it != own && it.parts(node.number, other.number);
+            // Gossip goes on beside a slow disk.
+            let parts =
+                |it: Trouble| it != own && !matches!(it, Trouble::Slow(_)) && it.parts(node.number, other.number);
             self.troubles.borrow().recent(Duration::from_secs(5)).any(parts)
         };
         let has_neighbours = self.neighbours(node.number).next().is_some();
@@ -318,6 +320,10 @@ impl World {
             let mut history = self.history.borrow_mut();
             history.last_loss = Some(trace::now());
             kept.iter().for_each(|number| history.messages[*number].has_returned = true);
+            for (abroad, _) in self.stored_messages().filter(|(_, holder)| holder.region != node.region) {
+                let message = &mut history.messages[abroad];
+                message.is_untraced |= message.stored.is_some_and(|it| self.nodes[it.node].region == node.region);
+            }
             for lost in self.messages_on(&old.volume).into_iter().filter(|number| !kept.contains(number)) {
                 trace::note(About::Message(lost), format_args!("m{lost} is lost with the disk of {}", node.name()));
                 let message = &mut history.messages[lost];
@@ -329,11 +335,7 @@ impl World {
         sleep(outage() + self.clock_range()).await;
         self.switch_on(node).await;
         // A partition may have begun since.
-        let is_cut_off = |other: &Rc<Node>| {
-            let is_cut = |it: Trouble| matches!(it, Trouble::Cut(..)) && it.is_between(number, other.number);
-            self.troubles.borrow().recent(Duration::from_secs(5)).any(is_cut)
-        };
-        self.history.borrow_mut().lacks_witness |= self.neighbours(number).all(is_cut_off);
+        self.check_witnesses(node, Trouble::Down(number));
         sleep(Duration::from_secs(3)).await;
         witness.is_taken.set(false);
         Some(old)

@@ -44,6 +44,7 @@ impl World {
         for (later, other) in history.messages.iter().enumerate().skip(number + 1) {
             if (other.connection, other.to) == (message.connection, message.to)
                 && is_plain(message)
+                && !message.is_untraced
                 && is_plain(other)
                 && other.delivered.is_some_and(|at| !self.troubles.borrow().before(at, RECOVERY).any(is_outage))
             {
@@ -60,7 +61,7 @@ impl World {
             message.to == user && message.stored.is_some_and(|it| it.time < asked) && !history.may_be_gone(message)
         };
         let mut messages = history.messages.iter().enumerate().filter(|_| !history.lacks_witness);
-        if let Some((number, message)) = messages.find(|(at, it)| is_due(it) && !session.delivered.contains(at)) {
+        if let Some((number, message)) = messages.find(|(at, it)| is_due(it) && !session.delivered.contains_key(at)) {
             let what = if message.lost_with.is_some() { "a lost message" } else { "a stored message" };
             self.fail_message(number, format_args!("a backlog is called complete without {what}"));
         }

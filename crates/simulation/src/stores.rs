@@ -16,7 +16,7 @@ use crate::node::Node;
 use crate::promises::RECOVERY;
 use crate::trace::{self, About};
 use crate::troubles::Trouble;
-use crate::world::World;
+use crate::world::{Session, World};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 
@@ -129,14 +129,25 @@ impl World {
             false => self.is_calm(),
         };
         if since.max(session.opened) + DELIVERY_TIME < trace::now()
-            && !session.delivered.contains(&number)
+            && !session.delivered.contains_key(&number)
             && !history.may_be_gone(message)
             && is_within_reach()
             && !self.may_await_others(session.node)
+            && !self.is_paced_by_slow_store(message.to, session)
         {
             let holder = self.name(holder);
             self.fail_message(number, format_args!("a connected recipient waits for a blob within reach ({holder})"));
         }
+    }
+
+    /// Whether a user keeps getting a backlog of which a slow store has a part. The order is promised as long as that
+    /// store answers, so each page takes its time.
+    fn is_paced_by_slow_store(&self, user: usize, session: &Session) -> bool {
+        let is_slow =
+            |node: &Node| self.troubles.borrow().recent(DELIVERY_TIME).any(|it| it == Trouble::Slow(node.number));
+        let has_part = |node: &Node| !blobs_on(&node.volume(), MailboxKey::blobs(&self.users[user].id)).is_empty();
+        session.delivered.values().any(|at| *at + DELIVERY_TIME >= trace::now())
+            && self.nodes.iter().any(|node| is_slow(node) && has_part(node))
     }
 
     /// Whether a node may have learnt that it was declared dead, and has reached no neighbour since.

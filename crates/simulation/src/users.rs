@@ -281,7 +281,7 @@ impl<'a> Visit<'a> {
                 trace::note(About::Message(number), format_args!("u{user} gets m{number}"));
                 if let Some(number) = world.check_delivery(user, session, &frame.contents) {
                     world.history.borrow_mut().messages[number].delivered.get_or_insert_with(trace::now);
-                    session.delivered.insert(number);
+                    session.delivered.insert(number, trace::now());
                     self.unacknowledged.push((number, frame.id));
                 }
             }

@@ -1,7 +1,7 @@
 //! The state of a run, which its clients, its faults and its checks share.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::rc::Rc;
@@ -33,7 +33,8 @@ pub struct User {
 pub struct Session {
     pub node: usize,
     pub opened: Duration,
-    pub delivered: BTreeSet<usize>,
+    /// When each message has arrived on it.
+    pub delivered: BTreeMap<usize, Duration>,
 }
 
 /// A step that only the loop around turmoil can take.
