@@ -14,7 +14,7 @@ use crate::support::cluster::{all_settle, heal, kill, split};
 use crate::support::federation::{federated_clusters_by_proxy, is_federated};
 use crate::support::intercept::Verdict;
 use crate::support::mailbox::{proof, proven_id, store_backlog};
-use crate::support::{TestMailbox, TestNode, id, in_time, intercept, until_async};
+use crate::support::{TestMailbox, TestNode, id, in_time, intercept, until, until_async};
 
 /// Stores one blob for the recipient at each of these nodes.
 async fn store_at(nodes: impl IntoIterator<Item = &TestNode>) {
@@ -77,6 +77,18 @@ async fn a_dead_node_with_a_disk_of_its_own_leaves_a_gap_until_it_is_dismissed()
     assert_eq!(visit(&nodes[0]).await, (2, "unavailable".to_owned()));
     printed(nodes[1].node().admin, &["dismiss", &dead]).await;
     becomes_complete(&nodes[0], 2).await;
+}
+
+#[tokio::test]
+async fn a_node_that_fails_just_after_its_first_blob_leaves_a_gap() {
+    let mut nodes = TestNode::cluster(2, &[]).await;
+    all_settle(&nodes).await;
+    store_at(&nodes[1..]).await;
+    nodes.remove(1).stop().await;
+    let absent = || nodes[0].node().membership.absent_runs();
+    until("the other node is absent", || !absent().is_empty()).await;
+    assert!(absent()[0].has_blobs || !absent()[0].has_left);
+    assert_eq!(visit(&nodes[0]).await, (0, "unavailable".to_owned()));
 }
 
 #[tokio::test]

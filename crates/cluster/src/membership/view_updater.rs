@@ -10,10 +10,11 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::probation::{self, Probation};
+use super::problems::had_blobs;
 use super::roster::{Absence, Roster};
 use super::{GOSSIP_DELAY, MembershipError, OutdatedNode, Shared};
 use crate::convert;
-use crate::node_info::{LEFT, NodeInfo, NodeInfoError, flag};
+use crate::node_info::{LEFT, Load, NodeInfo, NodeInfoError, flag};
 use crate::view::{Member, Superseded, View};
 use waystation_domain::ids::{Generation, NodeRun};
 use waystation_observe::metrics::{MemberState, Metrics, count};
@@ -162,7 +163,18 @@ impl ViewUpdater {
         if self.shared.is_alone() && !is_known {
             return;
         }
-        self.shared.handle.with_chitchat(|chitchat| probation::leave(chitchat.self_node_state())).await;
+        let has_blobs = self.metrics.mailbox.blobs.get() > 0;
+        let leave = |state: &mut NodeState| {
+            // Only a drain ends with a report of the store. A node that fails must not seem empty because its first
+            // blob is newer than its last report.
+            let has_drained = NodeInfo::from_pairs(state.key_values()).is_ok_and(|info| info.draining);
+            if has_blobs && !has_drained && had_blobs(state) == Some(false) {
+                let (key, value) = Load { load: 0, storage_used: 1, storage_max: 1 }.to_pair();
+                state.set(key, value);
+            }
+            probation::leave(state);
+        };
+        self.shared.handle.with_chitchat(|chitchat| leave(chitchat.self_node_state())).await;
         self.shared.changed.notify_one();
         tokio::time::sleep(GOSSIP_DELAY).await;
     }
