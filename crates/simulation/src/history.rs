@@ -34,6 +34,8 @@ pub struct Message {
     pub is_given_up: bool,
     /// Whether a backup or an old disk has brought it back.
     pub has_returned: bool,
+    /// When it was first seen in another region than the one that has stored it.
+    pub offloaded: Option<Duration>,
     /// Whether the region that has offloaded it has lost a disk since, which may have had the only record of that.
     pub is_untraced: bool,
 }

@@ -31,10 +31,19 @@ impl World {
         if history.purged(message).filter(is_before).is_some_and(|purge| self.could_ask(session.node, purge.node)) {
             self.fail_message(number, "a purged message is delivered");
         }
-        if message.confirmed.filter(is_before).is_some() && self.is_calm() {
+        if message.confirmed.filter(is_before).is_some_and(|ack| !self.has_overtaken(number, message, ack))
+            && self.is_calm()
+        {
             self.fail_message(number, "an acknowledged message is delivered again");
         }
         Some(number)
+    }
+
+    /// Whether a blob was on its way to another region when it was acknowledged, which that region hears a moment later.
+    fn has_overtaken(&self, number: usize, message: &Message, ack: Answer) -> bool {
+        message.offloaded.is_none_or(|seen| seen + Duration::from_secs(1) >= ack.time)
+            && trace::now() < ack.time + RECOVERY
+            && self.stored_messages().any(|(it, holder)| it == number && self.is_abroad(message, holder))
     }
 
     /// The blobs of one connection to one mailbox arrive in order while all stores can be reached.

@@ -10,7 +10,7 @@ use waystation::domain::mailbox::{self, MailboxKey, Usage};
 use waystation_store::volume::Volume;
 use waystation_store::{MAX_PAGE_BLOB_BYTES, MAX_PAGE_BLOBS, Mailboxes, Moment, PageLimit, StoredBlob};
 
-use crate::history;
+use crate::history::{self, Message};
 use crate::machine;
 use crate::node::Node;
 use crate::promises::RECOVERY;
@@ -65,6 +65,10 @@ impl World {
                 let since = |number: usize| (number, known.get(&number).copied().unwrap_or_else(trace::now));
                 let present: BTreeMap<_, _> = self.messages_on(&node.volume()).into_iter().map(since).collect();
                 for number in present.keys().filter(|number| !known.contains_key(*number)) {
+                    let message = &mut self.history.borrow_mut().messages[*number];
+                    if self.is_abroad(message, node) {
+                        message.offloaded.get_or_insert_with(trace::now);
+                    }
                     trace::note(
                         About::Message(*number),
                         format_args!("m{number} is now in the store of {}", node.name()),
@@ -81,6 +85,11 @@ impl World {
                 known.iter().for_each(|(number, since)| self.check_waiting(node.number, *number, *since));
             }
         }
+    }
+
+    /// Whether a node is in another region than the one that has stored a message.
+    pub fn is_abroad(&self, message: &Message, node: &Node) -> bool {
+        message.stored.is_some_and(|stored| self.nodes[stored.node].region != node.region)
     }
 
     /// Notes the time if a store is more than two fifths full.
