@@ -226,7 +226,7 @@ async fn a_withdrawal_deletes_and_refuses_chunks_that_seem_to_be_later() {
     let mailbox = MailboxKey::attachment(&[1; 32], &[2; 32]);
     let chunk = crate::attachments::blob(mailbox, 1, SenderKey([1; 16]), "chunk".into(), None);
     let message = chunk.message;
-    store.blobs.put(chunk, Quota::UNLIMITED, context.moment()).await.unwrap();
+    assert!(matches!(store.blobs.put(chunk, Quota::UNLIMITED, context.moment()).await, Ok(Put::Stored(_))));
     let blob = store.blob_of(mailbox, message).await.unwrap().unwrap();
     let withdrawal = MailPurge { until_ms: time::now().0 - 60_000, epoch: 1, ..Subject::Mailbox(mailbox).purge() };
     assert_eq!(purges.apply(&withdrawal).await.unwrap().deleted, 1);
