@@ -342,7 +342,7 @@ impl DeliveryState {
         });
         let Some((from, other)) = sent else { return DedupResult::New };
         self.sent.record(kind, other, from);
-        self.sent.record(kind, id, holder);
+        self.sent.record_repeat(kind, id, holder, false);
         DedupResult::Repeat
     }
 

@@ -11,6 +11,9 @@ use super::{Holder, MailboxKind};
 /// Maximum number of copies that are remembered: 6 KiB, once a session was sent so many.
 const MAX_SENT: usize = 256;
 
+/// Maximum number of further copies that are remembered because they [have twins](RecentlySent::record_repeat).
+const MAX_TWINS: usize = 2 * MAX_SENT;
+
 /// Ring buffer of the last copies that a session was sent, or not sent because it had received another copy.
 #[derive(Debug, Default)]
 pub struct RecentlySent {
@@ -23,6 +26,7 @@ struct Copy {
     holder: Holder,
     kind: MailboxKind,
     acknowledged: bool,
+    has_twin: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,12 +50,22 @@ impl RecentlySent {
         // A holder that stores the message a second time has forgotten the first one, which is allowed.
         let Some(elsewhere) = known.find(|copy| copy.holder != holder) else { return DedupResult::New };
         let acknowledged = elsewhere.acknowledged;
-        self.push(kind, id, holder, acknowledged);
+        self.record_repeat(kind, id, holder, acknowledged);
         if acknowledged { DedupResult::Acknowledged } else { DedupResult::Repeat }
     }
 
     pub fn record(&mut self, kind: MailboxKind, id: BlobId, holder: Holder) {
         self.push(kind, id, holder, false);
+    }
+
+    /// Records a copy that is skipped. If a sender's retry has created it, it is the *twin* of the one that was sent.
+    /// Twins are remembered until their acknowledgment, however late, because nothing else would delete both.
+    pub fn record_repeat(&mut self, kind: MailboxKind, id: BlobId, holder: Holder, acknowledged: bool) {
+        self.push(kind, id, holder, acknowledged);
+        let is_of_message = |copy: &Copy| copy.kind == kind && copy.id.message() == id.message();
+        if self.ring.iter().any(|copy| is_of_message(copy) && copy.id != id) {
+            self.ring.iter_mut().filter(|copy| is_of_message(copy)).for_each(|copy| copy.has_twin = true);
+        }
     }
 
     /// Forgets the acknowledged copies of a holder that may have missed their acknowledgments.
@@ -80,10 +94,11 @@ impl RecentlySent {
     }
 
     fn push(&mut self, kind: MailboxKind, id: BlobId, holder: Holder, acknowledged: bool) {
-        if self.ring.len() >= MAX_SENT {
-            self.ring.pop_front();
+        let twins = self.ring.iter().take_while(|copy| copy.has_twin && !copy.acknowledged).count();
+        if self.ring.len() >= MAX_SENT + twins.min(MAX_TWINS) {
+            self.ring.remove(if twins > MAX_TWINS { 0 } else { twins });
         }
-        self.ring.push_back(Copy { id, holder, kind, acknowledged });
+        self.ring.push_back(Copy { id, holder, kind, acknowledged, has_twin: false });
     }
 }
 
@@ -94,6 +109,21 @@ mod tests {
 
     fn id(stamp: u64, message: &str) -> BlobId {
         BlobId::new(Stamp::new(stamp).unwrap(), MessageKey::of("s", "r", message))
+    }
+
+    #[test]
+    fn a_late_acknowledgment_finds_both_copies_of_a_retry_as_far_as_there_is_room() {
+        let (mut sent, kind) = (RecentlySent::default(), MailboxKind::Blobs);
+        let holders = [0, 1].map(Holder::other);
+        let mut retry = |name: &str| {
+            sent.record(kind, id(2, name), holders[0]);
+            assert_eq!(sent.check(kind, id(1, name), holders[1]), DedupResult::Repeat);
+            (0..MAX_SENT).for_each(|later| sent.record(kind, id(3, &format!("{name} {later}")), holders[0]));
+        };
+        (0..MAX_TWINS).for_each(|number| retry(&number.to_string()));
+        assert!(sent.ring.len() <= MAX_SENT + MAX_TWINS);
+        assert_eq!(sent.acknowledge(kind, id(1, "0").message())[..], []);
+        assert_eq!(sent.acknowledge(kind, id(1, &(MAX_TWINS - 100).to_string()).message())[..], holders);
     }
 
     #[test]
