@@ -39,7 +39,7 @@ impl World {
         Some(number)
     }
 
-    /// Whether a blob was on its way to another region when it was acknowledged, which that region hears a moment later.
+    /// Whether a blob was on its way to another region when it was acknowledged, which that region soon hears.
     fn has_overtaken(&self, number: usize, message: &Message, ack: Answer) -> bool {
         message.offloaded.is_none_or(|seen| seen + Duration::from_secs(1) >= ack.time)
             && trace::now() < ack.time + RECOVERY

@@ -113,8 +113,8 @@ impl Session {
         self.channel.outbox.has_room(receipt.len()) && self.channel.send_with(receipt, Timing::AfterThrottle)
     }
 
-    /// Returns a cluster's consent over this link. One from an earlier link does not count, because the cluster may have
-    /// bound the session's names since.
+    /// Returns a cluster's consent over this link. One from an earlier link does not count, because the cluster may
+    /// have bound the session's names since.
     pub fn consent_of(&self, cluster: &ClusterName, link: u64, kind: MailboxKind) -> Consent {
         let consents = &mut self.access.lock().consents;
         consents.retain(|(asked, over, _)| asked != cluster || *over == link);
