@@ -29,6 +29,12 @@ struct Copy {
     has_twin: bool,
 }
 
+impl Copy {
+    fn is_of(&self, kind: MailboxKind, message: MessageKey) -> bool {
+        self.kind == kind && self.id.message() == message
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DedupResult {
     /// The copy is new: send it.
@@ -42,8 +48,7 @@ pub enum DedupResult {
 impl RecentlySent {
     /// Checks a copy that a holder stores. Records it if it is not to be sent.
     pub fn check(&mut self, kind: MailboxKind, id: BlobId, holder: Holder) -> DedupResult {
-        let of_message = |copy: &&Copy| copy.kind == kind && copy.id.message() == id.message();
-        let mut known = self.ring.iter().filter(of_message);
+        let mut known = self.ring.iter().filter(|copy| copy.is_of(kind, id.message()));
         if known.clone().any(|copy| copy.id == id && copy.holder == holder) {
             return DedupResult::Repeat;
         }
@@ -62,9 +67,8 @@ impl RecentlySent {
     /// Twins are remembered until their acknowledgment, however late, because nothing else would delete both.
     pub fn record_repeat(&mut self, kind: MailboxKind, id: BlobId, holder: Holder, acknowledged: bool) {
         self.push(kind, id, holder, acknowledged);
-        let is_of_message = |copy: &Copy| copy.kind == kind && copy.id.message() == id.message();
-        if self.ring.iter().any(|copy| is_of_message(copy) && copy.id != id) {
-            self.ring.iter_mut().filter(|copy| is_of_message(copy)).for_each(|copy| copy.has_twin = true);
+        if self.ring.iter().any(|copy| copy.is_of(kind, id.message()) && copy.id != id) {
+            self.ring.iter_mut().filter(|copy| copy.is_of(kind, id.message())).for_each(|copy| copy.has_twin = true);
         }
     }
 
@@ -75,12 +79,12 @@ impl RecentlySent {
 
     /// Returns the holders that are known to have copies of a message.
     pub fn holders_of(&self, kind: MailboxKind, message: MessageKey) -> impl Iterator<Item = Holder> {
-        self.ring.iter().filter(move |copy| copy.kind == kind && copy.id.message() == message).map(|copy| copy.holder)
+        self.ring.iter().filter(move |copy| copy.is_of(kind, message)).map(|copy| copy.holder)
     }
 
     /// Records an acknowledgment. Returns the holders that are known to have copies of the message, this node first.
     pub fn acknowledge(&mut self, kind: MailboxKind, message: MessageKey) -> SmallVec<Holder, 2> {
-        let copies = self.ring.iter_mut().filter(|copy| copy.kind == kind && copy.id.message() == message);
+        let copies = self.ring.iter_mut().filter(|copy| copy.is_of(kind, message));
         let mut holders = SmallVec::<Holder, 2>::new();
         for copy in copies {
             copy.acknowledged = true;
