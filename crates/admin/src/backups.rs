@@ -121,7 +121,9 @@ impl Service {
         let elsewhere = self.own_path(&elsewhere);
         let permit = self.store_permit()?;
         let (sender, receiver) = mpsc::channel(1);
+        let losses = self.parts.dismissals.clone();
         self.parts.supervisor.spawn_quiet(async move {
+            losses.note_arrivals().await;
             let sending = async {
                 if named.is_none() && backup.snapshot(|_, _| ()).await.is_err() {
                     // The store's volume may have neither hard links nor room for a copy.
@@ -160,7 +162,9 @@ impl Service {
         let backup = self.backup_in(self.own_path(&partial))?;
         let (path, target) = (target.display().to_string(), self.own_path(&target));
         let (sender, receiver) = mpsc::channel(QUEUED_REPORTS);
+        let losses = self.parts.dismissals.clone();
         self.parts.supervisor.spawn_quiet(async move {
+            losses.note_arrivals().await;
             let made = backup.make(&target, &sender).await;
             let outcome = made.map(|made| BackupProgress { path, ..made }).map_err(|status| backup.with_names(&status));
             if outcome.is_err() {

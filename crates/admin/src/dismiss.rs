@@ -16,6 +16,10 @@ pub trait Dismissals: Send + Sync {
 
     /// The ids of the nodes that are absent and dismissed, sorted.
     fn dismissed(&self) -> Vec<String>;
+
+    /// Notes in the store that it has all blobs which have moved to this node so far. The restore of a backup without
+    /// that note would be reported as a loss.
+    async fn note_arrivals(&self);
 }
 
 /// The result of a successful dismissal.

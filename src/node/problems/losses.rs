@@ -35,10 +35,13 @@ use waystation_store::{Opening, Records, RocksStore};
 /// Timeout for the store to forget a dismissed node. The next round tries again.
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Most dismissals that wait. Further callers wait for room.
-const QUEUED_DISMISSALS: usize = 16;
+/// Most requests that wait. Further callers wait for room.
+const QUEUED_REQUESTS: usize = 16;
 
-type Request = (NodeId, oneshot::Sender<Result<Dismissed, DismissError>>);
+enum Request {
+    Dismiss(NodeId, oneshot::Sender<Result<Dismissed, DismissError>>),
+    NoteArrivals(oneshot::Sender<()>),
+}
 
 /// The parts of the node that the task uses.
 pub struct LossParts {
@@ -81,7 +84,7 @@ pub struct LossReport {
     metrics: Arc<Metrics>,
 }
 
-/// Passes dismissals from the admin port to the task.
+/// Passes requests from the admin port to the task.
 struct Handle {
     requests: mpsc::Sender<Request>,
     dismissed: watch::Receiver<BTreeSet<NodeId>>,
@@ -104,7 +107,7 @@ impl LossReport {
         if let Some((name, run)) = stamped.as_ref().and_then(|stamped| stamped.former_name.clone()) {
             ledger.add_renamed(name, run, time::now());
         }
-        let (sender, requests) = mpsc::channel(QUEUED_DISMISSALS);
+        let (sender, requests) = mpsc::channel(QUEUED_REQUESTS);
         let mut this = Self {
             ledger,
             file,
@@ -143,9 +146,7 @@ impl LossReport {
         loop {
             let is_joining = !self.joining.has_ended();
             let was_evacuated = drain.borrow().is_evacuated;
-            if let Some(arrivals) = &mut self.arrivals {
-                let _ = tokio::time::timeout(STORE_TIMEOUT, arrivals.update(self.mailbox.arrived_blobs())).await;
-            }
+            let _ = tokio::time::timeout(STORE_TIMEOUT, self.note_arrivals()).await;
             view.mark_unchanged();
             let live = self.read_gossip();
             if let Err(error) = self.publish(&live).await
@@ -161,9 +162,20 @@ impl LossReport {
                 () = self.joining.ended(), if is_joining => continue,
                 () = time::next_tick(REPORT_INTERVAL) => continue,
             };
-            let (node, answer) = request;
             // The caller may have disconnected.
-            drop(answer.send(self.dismiss(&node).await));
+            match request {
+                Request::Dismiss(node, answer) => drop(answer.send(self.dismiss(&node).await)),
+                Request::NoteArrivals(done) => {
+                    self.note_arrivals().await;
+                    let _ = done.send(());
+                }
+            }
+        }
+    }
+
+    async fn note_arrivals(&mut self) {
+        if let Some(arrivals) = &mut self.arrivals {
+            arrivals.update(self.mailbox.arrived_blobs()).await;
         }
     }
 
@@ -303,12 +315,19 @@ impl LossReport {
 impl Dismissals for Handle {
     async fn dismiss(&self, node: NodeId) -> Result<Dismissed, DismissError> {
         let (answer, answered) = oneshot::channel();
-        self.requests.send((node, answer)).await.map_err(|_| DismissError::NotJoined)?;
+        self.requests.send(Request::Dismiss(node, answer)).await.map_err(|_| DismissError::NotJoined)?;
         answered.await.map_err(|_| DismissError::NotJoined)?
     }
 
     fn dismissed(&self) -> Vec<String> {
         self.dismissed.borrow().iter().map(NodeId::to_string).collect()
+    }
+
+    async fn note_arrivals(&self) {
+        let (done, noted) = oneshot::channel();
+        // Both fail only if the node is stopping.
+        let _ = self.requests.send(Request::NoteArrivals(done)).await;
+        let _ = noted.await;
     }
 }
 

@@ -261,10 +261,10 @@ async fn a_restore_that_lacks_moved_blobs_is_a_loss_and_the_manual_gets_them_bac
     full.end(Process::sigterm).await;
     full.start_with(CURRENT, &[STORAGE, THRESHOLD]).await;
     metric_is(full.public(), "waystation_mailbox_blobs", |blobs| blobs == BLOBS_KEPT as f64).await;
+    back_up(&roomy, "late.tar");
     let has_arrival = |line: &str| line.starts_with("node-1 run ") && line.split(' ').count() > 6;
     until("the arrival is known", || fs::read_to_string(full.path("known_stores")).unwrap().lines().any(has_arrival))
         .await;
-    back_up(&roomy, "late.tar");
     restore(&mut roomy, "late.tar").await;
     full.finds_no_loss_of(&roomy).await;
 
