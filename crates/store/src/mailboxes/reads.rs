@@ -5,9 +5,9 @@ use bytes::Bytes;
 use super::damage::{encoded_blob, page_without_damaged};
 use super::entries::{Message, decode_message, stored_message};
 use super::layout::{
-    TOTALS, Totals, age_start, blob_key, decode_age, decode_blob, decode_blob_key, decode_expiry, decode_mailbox_usage,
-    decode_message_key, decode_tombstone_expiry_key, decode_totals, message_key, sender_usage_key,
-    tombstone_expiry_key,
+    MailboxUsage, TOTALS, Totals, age_start, blob_key, decode_age, decode_blob, decode_blob_key, decode_expiry,
+    decode_mailbox_usage, decode_message_key, decode_tombstone_expiry_key, decode_totals, message_key,
+    sender_usage_key, tombstone_expiry_key,
 };
 use super::{
     MAX_USAGE_ENTRIES, MessageState, Moment, Page, PageLimit, StoredBlob, TombstonePage, UsageCursor, UsagePage,
@@ -38,16 +38,38 @@ fn scan_page(
     limit: PageLimit,
     at: Moment,
 ) -> Result<Page, StoreError> {
+    let scan = |from: &[u8]| scan_from(database, mailbox, from, limit, at);
+    if let Some(after) = after {
+        return scan(&key_after(&blob_key(mailbox, after)));
+    }
+    // A scan from the mailbox's first key steps over every blob that it has held lately.
+    let MailboxUsage { total, oldest, .. } = usage_entry(database, mailbox)?;
+    if total.blobs == 0 {
+        return Ok(Page::default());
+    }
+    if !limit.is_reached(total.blobs as usize, total.bytes as usize)
+        && let Some(id) = oldest.0.checked_sub(1).map(Millis).and_then(BlobId::first_after)
+    {
+        // That time can miss a blob that has moved here during a reclaim, so the page counts only if it has them all.
+        let page = scan(&blob_key(mailbox, BlobPosition { rank: 0, id }))?;
+        if page.blobs.len() as u64 == total.blobs {
+            return Ok(page);
+        }
+    }
+    scan(&mailbox.0)
+}
+
+fn scan_from(
+    database: &dyn Scan,
+    mailbox: MailboxKey,
+    from: &[u8],
+    limit: PageLimit,
+    at: Moment,
+) -> Result<Page, StoreError> {
     let upper_bound = prefix_end(&mailbox.0);
-    let from = match after {
-        Some(after) => key_after(&blob_key(mailbox, after)),
-        // A scan of an empty mailbox would step over every blob that it has held lately.
-        None if mailbox_usage(database, mailbox)?.blobs == 0 => return Ok(Page::default()),
-        None => mailbox.0.to_vec(),
-    };
     let mut page = Page::default();
     let mut bytes = 0;
-    database.scan_with_seeks(Family::Blobs, &from, upper_bound.as_deref(), &mut |key, value| {
+    database.scan_with_seeks(Family::Blobs, from, upper_bound.as_deref(), &mut |key, value| {
         let position = decode_blob_key(key)?;
         if at.is_expired(position.id.time()) {
             // Within a rank, expired blobs come first, so one seek skips them.
@@ -116,8 +138,12 @@ pub(super) fn message_states(
 
 /// Returns how much a mailbox holds.
 pub(super) fn mailbox_usage(database: &dyn Lookup, mailbox: MailboxKey) -> Result<Usage, StoreError> {
+    Ok(usage_entry(database, mailbox)?.total)
+}
+
+fn usage_entry(database: &dyn Lookup, mailbox: MailboxKey) -> Result<MailboxUsage, StoreError> {
     let stored = database.get(Family::Usage, &mailbox.0)?;
-    Ok(stored.map(|value| decode_mailbox_usage(&value)).transpose()?.unwrap_or_default().total)
+    Ok(stored.map(|value| decode_mailbox_usage(&value)).transpose()?.unwrap_or_default())
 }
 
 /// Returns those of the mailboxes that hold blobs.
@@ -299,9 +325,11 @@ mod tests {
     use tokio::runtime::Handle;
 
     use super::*;
-    use crate::backend::{Backend, Size};
+    use crate::backend::{Backend, Outcome, Size};
+    use crate::mailboxes::calls::deletion_size;
+    use crate::mailboxes::counts::set_oldest;
     use crate::mailboxes::{expiry, moves};
-    use crate::stage::SeekingVisit;
+    use crate::stage::{SeekingVisit, Stage};
     use crate::{Import, Mailboxes, MemoryMailboxes, NewBlob, Put, RocksStore, TransferBlob};
     use waystation_domain::mailbox::{Quota, SenderKey, Stamp};
 
@@ -362,37 +390,66 @@ mod tests {
         assert_eq!(ranks(store.page(mailbox, None, limit, late).await.unwrap()), [2, 3]);
     }
 
+    /// Fails the test if a scan begins at or before this key.
+    struct ScannedOnlyAfter<'a>(&'a dyn Scan, &'a [u8]);
+
+    impl Lookup for ScannedOnlyAfter<'_> {
+        fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+            self.0.get(family, key)
+        }
+    }
+
+    impl Scan for ScannedOnlyAfter<'_> {
+        fn scan_with_seeks(
+            &self,
+            family: Family,
+            from: &[u8],
+            upper_bound: Option<&[u8]>,
+            visit: &mut SeekingVisit<'_>,
+        ) -> Result<(), StoreError> {
+            assert!(from > self.1, "this would step over the deleted blobs");
+            self.0.scan_with_seeks(family, from, upper_bound, visit)
+        }
+    }
+
+    const TEN: PageLimit = PageLimit { blobs: 10, bytes: usize::MAX };
+
+    fn at(now: u64) -> Moment {
+        Moment { now: Millis(now), horizon: Millis(0) }
+    }
+
+    async fn put_at(store: &RocksStore, mailbox: MailboxKey, now: u64) -> (MessageKey, BlobPosition) {
+        let message = MessageKey::of("sender", "m", &now.to_string());
+        let put = store.put(empty_blob(mailbox, message, 0, 0), Quota::UNLIMITED, at(now)).await;
+        let Ok(Put::Stored(id)) = put else { panic!("{put:?}") };
+        (message, BlobPosition { rank: 0, id })
+    }
+
     #[tokio::test]
-    async fn an_emptied_mailbox_is_not_scanned() {
-        struct Unscanned<'a>(&'a dyn Scan);
-        impl Lookup for Unscanned<'_> {
-            fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-                self.0.get(family, key)
-            }
-        }
-        impl Scan for Unscanned<'_> {
-            fn scan_with_seeks(
-                &self,
-                _: Family,
-                _: &[u8],
-                _: Option<&[u8]>,
-                _: &mut SeekingVisit<'_>,
-            ) -> Result<(), StoreError> {
-                panic!("this would step over the deleted blobs")
-            }
-        }
+    async fn a_visit_does_not_scan_what_the_mailbox_held_before_it_was_last_empty() {
         let directory = tempfile::tempdir().unwrap();
-        let store = RocksStore::open(directory.path()).unwrap();
-        let (mailbox, message) = (MailboxKey::blobs("m"), MessageKey::of("sender", "m", "1"));
-        let at = Moment { now: Millis(1), horizon: Millis(0) };
-        assert!(matches!(
-            store.put(empty_blob(mailbox, message, 0, 0), Quota::UNLIMITED, at).await,
-            Ok(Put::Stored(_))
-        ));
-        store.ack(mailbox, vec![message], at, Duration::from_secs(60)).await.unwrap();
-        let limit = PageLimit { blobs: 10, bytes: usize::MAX };
-        let read = store.read(move |database| page(&Unscanned(database), mailbox, None, limit, at));
-        assert!(read.await.unwrap().blobs.is_empty());
+        let (store, mailbox) = (RocksStore::open(directory.path()).unwrap(), MailboxKey::blobs("m"));
+        let (message, deleted) = put_at(&store, mailbox, 10).await;
+        store.ack(mailbox, vec![message], at(10), Duration::from_secs(60)).await.unwrap();
+        let visit = async || {
+            let deleted = blob_key(mailbox, deleted);
+            let read = store.read(move |stored| page(&ScannedOnlyAfter(stored, &deleted), mailbox, None, TEN, at(20)));
+            Vec::from_iter(read.await.unwrap().blobs.iter().map(|blob| blob.position))
+        };
+        assert_eq!(visit().await, []);
+        let (_, new) = put_at(&store, mailbox, 20).await;
+        assert_eq!(visit().await, [new]);
+    }
+
+    #[tokio::test]
+    async fn a_wrong_time_of_the_oldest_blob_hides_none() {
+        let directory = tempfile::tempdir().unwrap();
+        let (store, mailbox) = (RocksStore::open(directory.path()).unwrap(), MailboxKey::blobs("m"));
+        put_at(&store, mailbox, 10).await;
+        put_at(&store, mailbox, 20).await;
+        let misdate = move |stage: &mut Stage<'_>| set_oldest(stage, mailbox, Millis(20)).map(Outcome::Commit);
+        store.commit(deletion_size(1), misdate).await.unwrap();
+        assert_eq!(store.page(mailbox, None, TEN, at(20)).await.unwrap().blobs.len(), 2);
     }
 
     #[tokio::test]
