@@ -32,9 +32,16 @@ def dcp_frame(kind: bytes, members: bytes) -> bytes:
     return b'{"type":"%s","payload":{"version":"1",%s},"timestamp":"%s"}' % (kind, members, timestamp(int(time.time())))
 
 
-def request(number: bytes, to: Client) -> bytes:
+def proof(vault: bytes) -> dict[str, str]:
+    now, nonce, key = timestamp(int(time.time())), randbytes(32), b64encode(KEY.public)
+    members = {"vault_id": vault, "public_key": key, "signing_public_key": key, "timestamp": now}
+    members |= {"nonce": b64encode(nonce), "signature": b64encode(KEY.sign(vault + now + nonce))}
+    return {name: value.decode() for name, value in members.items()}
+
+
+def request(number: bytes, vault: bytes) -> bytes:
     form = b'"vault_id":"%s","request_id":"%s","action_type":"read",%s,"expires_at":"%s"'
-    return dcp_frame(b"request", form % (to.name, number, PAYLOAD, timestamp(int(time.time()) + 300)))
+    return dcp_frame(b"request", form % (vault, number, PAYLOAD, timestamp(int(time.time()) + 300)))
 
 
 def response(asked: bytes) -> bytes:
@@ -72,7 +79,7 @@ class Agent(Client):
         self.is_ready = True
 
     def send(self, number: bytes, to: Client) -> None:
-        self.write(TEXT, request(number, to))
+        self.write(TEXT, request(number, to.name))
 
     def read(self, data: bytes) -> None:
         if data.startswith(b'{"type":"response"'):
@@ -85,10 +92,7 @@ class Vault(Agent):
     path = b"/ws"
 
     def greet(self) -> None:
-        now, nonce, key = timestamp(int(time.time())), randbytes(32), b64encode(KEY.public)
-        proof = {"vault_id": self.name, "public_key": key, "signing_public_key": key, "timestamp": now}
-        proof |= {"nonce": b64encode(nonce), "signature": b64encode(KEY.sign(self.name + now + nonce))}
-        self.write(TEXT, json.dumps({"type": "register", "payload": proof}, default=bytes.decode).encode())
+        self.write(TEXT, json.dumps({"type": "register", "payload": proof(self.name)}).encode())
 
     def heartbeat(self) -> None:
         self.write(TEXT, b'{"type":"heartbeat","payload":{"vault_id":"%s"}}' % self.name)
@@ -113,7 +117,7 @@ class NatsUser(Client):
         self.write(BINARY, b"SUB user.%d 1\r\nSUB _INBOX.%d.* 2\r\nPING\r\n" % (self.number, self.number))
 
     def send(self, number: bytes, to: Client) -> None:
-        self.publish(b"user.%d _INBOX.%d.%s" % (to.number, self.number, number), request(number, to))
+        self.publish(b"user.%d _INBOX.%d.%s" % (to.number, self.number, number), request(number, to.name))
 
     def publish(self, subjects: bytes, body: bytes) -> None:
         self.write(BINARY, b"PUB %s %d\r\n%s\r\n" % (subjects, len(body), body))

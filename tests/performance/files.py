@@ -36,9 +36,14 @@ Figures = dict[str, list[float]]
 def measure(rounds: int) -> Figures:
     """Returns each figure for each round."""
     croc = provided("tools/conda.sh", "croc", CROC_VERSION) / "croc"
+    return beside_a_distant_line("tests.performance.files", str(rounds), str(croc))
+
+
+def beside_a_distant_line(module: str, *arguments: str) -> Figures:
+    """Runs a module in a network namespace with the line, and returns the figures that it prints."""
     installed("ip", "iproute2")
     line = [sys.executable, f"{ROOT}/benches/distance/lossy_line.py", str(ROUND_TRIP_SECONDS), "0", "0", "allowed"]
-    inside = [sys.executable, "-m", "tests.performance.files", str(rounds), str(croc)]
+    inside = [sys.executable, "-m", module, *arguments]
     figures: Figures = json.loads(subprocess.check_output(["unshare", "--map-root-user", "--net", *line, *inside]))
     return figures
 

@@ -9,18 +9,19 @@ from collections.abc import Callable
 from contextlib import closing
 from dataclasses import asdict
 from functools import partial
+from itertools import product
 from typing import Any
 
 from tests.harness.process import cpu_seconds
 from tests.harness.tools import ROOT, provided
 from tests.overload.__main__ import crowd, find_capacity, lateness, overload, parse_options
 from tests.overload.servers import Cluster
-from tests.performance import files
+from tests.performance import clients, files, polls
 
 Samples = list[dict[str, Any]]
 
 ROUNDS = 5
-STEADY_RATE, STEADY_CLIENTS, STEADY_SECONDS = 500, 200, 10
+STEADY_RATES, STEADY_CLIENTS, STEADY_SECONDS = (200, 2000), 200, 10
 
 
 def cargo_bench(*words: str, environment: dict[str, str] | None = None) -> None:
@@ -36,26 +37,26 @@ def program(name: str, **variables: str) -> Samples:
         return [json.loads(line) for line in figures]
 
 
-def attachments() -> Samples:
-    return [{"row": name, "figure": each} for name, rounds in files.measure(ROUNDS).items() for each in rounds]
+def in_rounds(measure: Callable[[int], files.Figures]) -> Samples:
+    return [{"row": name, "figure": each} for name, rounds in measure(ROUNDS).items() for each in rounds]
 
 
 def stores() -> Samples:
-    """Measures a blob's life across two nodes at a steady rate, on each kind of store."""
+    """Measures a blob's life across two nodes at each steady rate, on each kind of store."""
     samples: Samples = []
-    for name in ("RocksDB", "PostgreSQL"):
+    for name, rate in product(("RocksDB", "PostgreSQL"), STEADY_RATES):
         with Cluster(2, has_quota=False) as cluster:
             cluster.start_relay(provided("tools/binary.sh"), {}, on_postgres=name == "PostgreSQL")
             with closing(crowd(cluster, "relay", "blobs", range(STEADY_CLIENTS), STEADY_CLIENTS)) as load:
-                load.offer(time.monotonic(), 3, STEADY_RATE, 0)
+                load.offer(time.monotonic(), 3, rate, 0)
                 nodes, first = [process.pid for process in cluster.processes], len(load.messages)
                 groups = [nodes, cluster.database.process_ids() if cluster.database else []]
                 before = [cpu_seconds(group) for group in groups]
-                load.offer(load.offer(time.monotonic(), STEADY_SECONDS, STEADY_RATE, 0), 0.5, 0, 0)
+                load.offer(load.offer(time.monotonic(), STEADY_SECONDS, rate, 0), 0.5, 0, 0)
                 sent = load.messages[first:]
                 node, database = ((cpu_seconds(group) - used) / len(sent) for group, used in zip(groups, before))
         times = {"median": lateness(sent, 0.5), "p99": lateness(sent, 0.99)}
-        samples.append({"row": name, "nodes": node, "database": database} | times)
+        samples.append({"row": name, "rate": rate, "nodes": node, "database": database} | times)
     return samples
 
 
@@ -76,7 +77,11 @@ def overloads() -> Samples:
 
 PARTS: dict[str, Callable[[], Samples]] = {
     "broker": partial(program, "broker"),
-    "files": attachments,
+    "files": partial(in_rounds, files.measure),
+    "polls": partial(polls.measure, ROUNDS),
+    "rust": partial(program, "client"),
+    "library": partial(in_rounds, clients.library),
+    "commands": partial(in_rounds, clients.commands),
     "turn": partial(program, "turn"),
     "circuit": partial(program, "circuit"),
     "tls": partial(program, "tls"),

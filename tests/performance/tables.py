@@ -5,8 +5,10 @@ from collections.abc import Iterable
 from statistics import median
 
 from tests.attachments.scene import MB
+from tests.performance.clients import ATTACHMENTS
 from tests.performance.files import DISTANT_MB, LOOPBACK_MB, SMALL_FILES
 from tests.performance.parts import Samples
+from tests.performance.polls import IDLE_VAULTS, WEBSOCKET
 
 REQUESTS = {
     "one-node": "20 busy agents, one node",
@@ -23,6 +25,7 @@ BLOBS = {
     "lone-blob": "Delivery, one blob at a time",
     "large-blobs": "Delivery of 256 KiB, 20 pairs",
 }
+CLIENT_WORKS = {"sends": "Sends", "backlog": "A backlog", "upload": "An upload", "download": "A download"}
 VOICE = "voice, 200 clients"
 # A client of a voice call sends a datagram every 20 ms, and gets as many.
 VOICE_DATAGRAMS = 100
@@ -80,6 +83,7 @@ class Tables:
     def __init__(self, samples: dict[str, Samples]) -> None:
         self._parts = {name: Part(each) for name, each in samples.items()}
         self._broker, self._files, self._turn = (self._parts[name] for name in ("broker", "files", "turn"))
+        self._rust, self._library = self._parts["rust"], self._parts["library"]
 
     def cpu_ratios(self) -> dict[str, float]:
         """Returns the ratios of the plot."""
@@ -123,6 +127,9 @@ class Tables:
         distance = self._parts["distance"]
         for row in distance.rows:
             ratios[f"Time between regions: {row} (NATS)"] = median(distance.ratios(row, "trips"))
+        for work, label in CLIENT_WORKS.items():
+            ratios[f"CPU time of the Rust client: {label} (async-nats)"] = median(self._rust.ratios(work, "cpu"))
+            ratios[f"CPU time of the library: {label} (nats.js)"] = self._library.median(f"{work}_library_to_nats")
         worst = sorted(ratios.items(), key=lambda item: -item[1])
         return table("Figure | Times the peer's", [[label, f"{ratio:.2f}"] for label, ratio in worst if ratio >= 1.05])
 
@@ -164,6 +171,33 @@ class Tables:
             f" 10 Mbit/s arrived after {max(texts):.2f} seconds."
         )
 
+    def polls(self) -> str:
+        polls = self._parts["polls"]
+        return table(f"A vault waits | A request reaches it after | {IDLE_VAULTS:,} idle ones, of a core | Ratio", [
+            [row, f"{polls.median(row, 'wait') * 1e3:.1f} ms", f"{polls.median(row, 'share'):.2%}",
+             f"{polls.median(row, 'share') / polls.median(WEBSOCKET, 'share'):.2f}"]
+            for row in polls.rows
+        ])
+
+    def clients(self) -> str:
+        return table("Work | Rust, beside async-nats | Node.js, beside nats.js", [
+            [label, spread(self._rust.ratios(work, "cpu")), spread(self._library.rounds(f"{work}_library_to_nats"))]
+            for work, label in CLIENT_WORKS.items()
+        ])
+
+    def client_stores(self) -> str:
+        stores = {"indexed_db": "Chromium with `indexedDbStore`", "file_store": "Node.js with `fileStore`"}
+        block = self._library.median("group_longest_block_ms")
+        output, command = (self._parts["commands"].median(option) for option in ("--output", "--exec"))
+        return table("Store | Sends | A backlog", [
+            [label, *(spread(self._library.rounds(f"{work}_{store}_to_no_store")) for work in ("sends", "backlog"))]
+            for store, label in stores.items()
+        ]) + (
+            f"\n\nA first message to 1,000 recipients blocks Node's event loop for at most {block:.0f} ms at a time."
+            f"\n`waystation receive` fetches {ATTACHMENTS} small attachments in {output:.0f} round trips with"
+            f" `--output`, and in {command:.0f} with `--exec`."
+        )
+
     def calls(self) -> str:
         turn = self._turn
         rows = [[row.capitalize(), *self._cpu(turn, row, "µs")] for row in turn.rows if row != "memory"]
@@ -185,8 +219,9 @@ class Tables:
         return table("Load | The relay's own TLS | nginx and the relay | Ratio", rows)
 
     def stores(self) -> str:
-        return table("Store | CPU time of the nodes | Of the database | Median delay | 99th percentile", [
-            [each["row"], *(f"{number(each[name] * 1e6)} µs" if each[name] else "" for name in ("nodes", "database")),
+        return table("Store | Per second | CPU time of the nodes | Of the database | Median delay | 99th percentile", [
+            [each["row"], f"{each['rate']:,}",
+             *(f"{number(each[name] * 1e6)} µs" if each[name] else "" for name in ("nodes", "database")),
              *(f"{each[name] * 1e3:.1f} ms" for name in ("median", "p99"))]
             for each in self._parts["stores"].samples
         ])

@@ -68,7 +68,12 @@ impl Nats {
 
     /// Starts a server, with `further` appended to its configuration file.
     pub fn serve(&self, further: &str) -> anyhow::Result<Server> {
-        let (port, plain) = (free_port(), local(free_port()));
+        self.serve_at(free_port(), further)
+    }
+
+    /// The same, with this port for clients that do not use WebSocket.
+    pub fn serve_at(&self, plain_port: u16, further: &str) -> anyhow::Result<Server> {
+        let (port, plain) = (free_port(), local(plain_port));
         let (path, websocket) = (self.files.path().join(format!("{port}.conf")), local(port));
         fs::write(
             &path,

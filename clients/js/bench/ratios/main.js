@@ -1,6 +1,6 @@
 /**
  * Prints as JSON what a store costs the library, how it compares with nats.js and libsodium, and for how long it blocks
- * the event loop. Each ratio is of the clients' CPU time within one round, and each figure is the median of the rounds.
+ * the event loop. Each ratio is of the clients' CPU time within one round, and each figure is listed for each round.
  *
  *   BINARY=FILE [NATS_SERVER=FILE] [CHROMIUM=FILE] [ROUNDS=5] node main.js
  */
@@ -57,12 +57,7 @@ async function round(relay, nats) {
   ]);
 }
 
-/** @param {number[]} values */
-function median(values) {
-  return Number(values.toSorted((a, b) => a - b)[values.length >> 1].toFixed(2));
-}
-
 const [{ url }, nats, rounds] = [await startNode(program, SETTINGS), await startNats(), []];
 while (rounds.length < ROUNDS) rounds.push(await round(url, nats));
-const medians = Object.keys(rounds[0]).map((name) => [name, median(rounds.map((each) => each[name]))]);
-process.stdout.write(`${JSON.stringify(Object.fromEntries(medians), null, 2)}\n`, () => process.exit());
+const figures = Object.keys(rounds[0]).map((name) => [name, rounds.map((each) => Number(each[name].toFixed(2)))]);
+process.stdout.write(`${JSON.stringify(Object.fromEntries(figures), null, 2)}\n`, () => process.exit());
