@@ -48,6 +48,7 @@ fn scan_page(
         return Ok(Page::default());
     }
     if !limit.is_reached(total.blobs as usize, total.bytes as usize)
+        && !at.is_expired(oldest)
         && let Some(id) = oldest.0.checked_sub(1).map(Millis).and_then(BlobId::first_after)
     {
         // That time can miss a blob that has moved here during a reclaim, so the page counts only if it has them all.
