@@ -100,7 +100,7 @@ format-check: ## check the formatting of the Rust code
 lint: format-check clippy ## check the formatting, and run clippy
 
 clippy: compilers
-	cargo clippy --workspace --all-targets --keep-going -- -D warnings
+	cargo clippy --workspace --all-targets --all-features --keep-going -- -D warnings
 
 lint-scripts: ## lint shell, Python, JavaScript, TypeScript and the workflows
 	scripts/lint.sh shell python javascript typescript workflows
@@ -220,7 +220,7 @@ users-bench: $(OPTIMISED) ## compare the CPU time of admin inspect among few and
 	$(WITH_OPTIMISED) $(PYTHON) tests.performance.users $(USERS_OPTIONS)
 
 bench: $(OPTIMISED) ## run one of the benchmarks in benches/ (BENCH)
-	$(WITH_OPTIMISED) cargo bench -p waystation-benches --bench $(BENCH)
+	$(WITH_OPTIMISED) cargo bench -p waystation-benches --all-features --bench $(BENCH)
 
 client-bench: library examples/node_modules/.package-lock.json $(OPTIMISED) ## measure groups, a document and a bad line (BENCH_SECONDS)
 	$(WITH_OPTIMISED) BENCH_SECONDS=$(BENCH_SECONDS) node --test-reporter=spec clients/js/bench/groups.js

@@ -1,6 +1,7 @@
 """Runs the benchmarks. Each part returns its *samples*: one for each round of a row and a side, with its figures."""
 
 import json
+import math
 import os
 import subprocess
 import tempfile
@@ -25,7 +26,7 @@ STEADY_RATES, STEADY_CLIENTS, STEADY_SECONDS = (200, 2000), 200, 10
 
 
 def cargo_bench(*words: str, environment: dict[str, str] | None = None) -> None:
-    command = ["cargo", "bench", "--locked", "-p", "waystation-benches", *words]
+    command = ["cargo", "bench", "--locked", "-p", "waystation-benches", "--all-features", *words]
     subprocess.run(command, cwd=ROOT, env=os.environ | (environment or {}), check=True)
 
 
@@ -53,7 +54,11 @@ def stores() -> Samples:
                 groups = [nodes, cluster.database.process_ids() if cluster.database else []]
                 before = [cpu_seconds(group) for group in groups]
                 load.offer(load.offer(time.monotonic(), STEADY_SECONDS, rate, 0), 0.5, 0, 0)
-                sent = load.messages[first:]
+                sent, deadline = load.messages[first:], time.monotonic() + 60
+                # A slow machine falls behind, and the rest of its work counts too.
+                while lateness(sent, 1) == math.inf:
+                    assert time.monotonic() < deadline, f"blobs are missing; refusals: {load.refusals}"
+                    load.offer(time.monotonic(), 0.5, 0, 0)
                 node, database = ((cpu_seconds(group) - used) / len(sent) for group, used in zip(groups, before))
         times = {"median": lateness(sent, 0.5), "p99": lateness(sent, 0.99)}
         samples.append({"row": name, "rate": rate, "nodes": node, "database": database} | times)
