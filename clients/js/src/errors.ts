@@ -37,7 +37,7 @@ const EXPLANATIONS = {
   anonymous: "Nobody is refused, because the blob was posted without a token and without a sender_id",
   not_a_key: "Another client uses the recipient's id as its routing token, until the recipient has connected once",
   blocked: "The relay's operator has blocked this client",
-  clock_skew: "This device's clock differs from the relay's; upgrade the node, or set the clock",
+  clock_skew: "This device's clock differs from the relay's; set the clock",
   invalid_proof: "The relay does not accept the proof of the key",
   not_owner: "Another key owns this mailbox",
   noise_required: "The relay requires Noise, which this library does not speak",
