@@ -6,9 +6,8 @@
  * all learn the key, so it is the hash that keeps one of them from replacing the body for the others.
  */
 
-import { xsalsa20poly1305 } from "@noble/ciphers/salsa.js";
 import { bytesToHex, concatBytes, createView, equalBytes, hexToBytes, randomBytes } from "@noble/ciphers/utils.js";
-import { sha256 } from "@noble/hashes/sha2.js";
+import { KEY_BYTES, NONCE_BYTES, primitives } from "./crypto/index.js";
 import { BOX_OVERHEAD, type Identity } from "./identity.js";
 import type { Position } from "./numbering.js";
 
@@ -17,9 +16,8 @@ const BOX_AT = 33;
 const AT = { stream: 64, sequence: 80, total: 88, offset: 92, data: 96 };
 /** In format 2 the kind precedes those ids, so that its box is never valid as one of format 1. */
 const KIND = { message: 0, receipt: 1, pointer: 2 };
-const KEY_BYTES = 32;
 /** Each key encrypts a single body. */
-const BODY_NONCE = new Uint8Array(24);
+const BODY_NONCE = new Uint8Array(NONCE_BYTES);
 
 export const BLOB_OVERHEAD = BOX_AT + BOX_OVERHEAD + AT.data;
 export const PREFIX_BYTES = BLOB_OVERHEAD + 1 + 2 * KEY_BYTES;
@@ -70,8 +68,8 @@ export function sealChunk(identity: Identity, to: string, chunk: Chunk): Uint8Ar
 
 export function sealBody(data: Uint8Array): Body {
   const key = randomBytes(KEY_BYTES);
-  const ciphertext = xsalsa20poly1305(key, BODY_NONCE).encrypt(data);
-  return { ciphertext, keyAndHash: concatBytes(key, sha256(ciphertext)) };
+  const ciphertext = primitives.box(key, BODY_NONCE, data, 0).subarray(NONCE_BYTES);
+  return { ciphertext, keyAndHash: concatBytes(key, primitives.hash(ciphertext)) };
 }
 
 /** Returns the bytes that precede the body in one recipient's blob. */
@@ -103,8 +101,8 @@ export function openChunk(identity: Identity, blob: Uint8Array): ReceivedChunk {
 }
 
 function openShared(identity: Identity, from: string, prefix: Uint8Array, body: Uint8Array): ReceivedChunk {
-  if (!equalBytes(sha256(body), prefix.subarray(-KEY_BYTES))) throw new Error("its body is not the sender's");
-  const data = xsalsa20poly1305(prefix.slice(-2 * KEY_BYTES, -KEY_BYTES), BODY_NONCE).decrypt(body);
+  if (!equalBytes(primitives.hash(body), prefix.subarray(-KEY_BYTES))) throw new Error("its body is not the sender's");
+  const data = primitives.unbox(prefix.subarray(-2 * KEY_BYTES, -KEY_BYTES), BODY_NONCE, body);
   const chunk = decode(identity, from, prefix.subarray(1), data);
   if (prefix[0] !== KIND.pointer) return prefix[0] === KIND.receipt ? { ...chunk, isReceipt: true } : chunk;
   if (data.length < chunk.total) throw new Error("it is only a part of an attachment's pointer");
@@ -124,7 +122,10 @@ function tryUnbox(identity: Identity, from: string, box: Uint8Array): Uint8Array
 }
 
 function envelope(version: number, identity: Identity, to: string, plaintext: Uint8Array): Uint8Array<ArrayBuffer> {
-  return concatBytes(Uint8Array.of(version), hexToBytes(identity.id), identity.box(to, plaintext));
+  const blob = identity.box(to, plaintext, BOX_AT);
+  blob[0] = version;
+  blob.set(hexToBytes(identity.id), 1);
+  return blob;
 }
 
 function encode(identity: Identity, to: string, chunk: Chunk): Uint8Array {

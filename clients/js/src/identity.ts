@@ -1,17 +1,13 @@
 /** All use of keys: Ed25519 signatures for the relay, and NaCl's `crypto_box` between clients. */
 
-import { hsalsa, xsalsa20poly1305 } from "@noble/ciphers/salsa.js";
-import { bytesToHex, concatBytes, hexToBytes, isBytes, randomBytes, u32 } from "@noble/ciphers/utils.js";
-import { ed25519, x25519 } from "@noble/curves/ed25519.js";
+import { bytesToHex, hexToBytes, isBytes, randomBytes } from "@noble/ciphers/utils.js";
 import { invalid, parseKey, SECRET_PREFIX } from "./arguments.js";
+import { type Bytes, KEY_BYTES, type KeyPair, NONCE_BYTES, primitives, TAG_BYTES } from "./crypto/index.js";
 import { Lru } from "./lru.js";
 import { checkPlatform } from "./platform.js";
-import { type Exchange, exchanger, isPublicKey } from "./primitives.js";
 import { decodeSecret, encodeSecret } from "./secret.js";
 import { timeSlice } from "./slices.js";
 
-const NONCE_BYTES = 24;
-const TAG_BYTES = 16;
 export const BOX_OVERHEAD = NONCE_BYTES + TAG_BYTES;
 
 /** A key agreement costs far more than the encryption of a small message, so its result is cached. */
@@ -22,18 +18,19 @@ export class Identity {
   /** The public key in 64 hex digits, which is all that a sender needs. */
   readonly id: string;
   readonly #seed: Uint8Array;
+  readonly #keys: KeyPair;
   readonly #sharedKeys = new Lru<Uint8Array>(CACHED_KEYS);
   readonly #agreeing = new Map<string, Promise<void>>();
-  #exchange?: Exchange;
 
   private constructor(seed: Uint8Array) {
     this.#seed = seed;
-    this.id = bytesToHex(ed25519.getPublicKey(seed));
+    this.#keys = primitives.keyPair(seed);
+    this.id = bytesToHex(this.#keys.publicKey);
   }
 
   static generate(): Identity {
     checkPlatform();
-    return new Identity(ed25519.utils.randomSecretKey());
+    return new Identity(randomBytes(KEY_BYTES));
   }
 
   /** Takes only the result of `exportSecret`, so an id cannot become a key by mistake. */
@@ -70,7 +67,7 @@ export class Identity {
 
   /** @internal */
   sign(bytes: Uint8Array): Uint8Array {
-    return ed25519.sign(bytes, this.#seed);
+    return this.#keys.sign(bytes);
   }
 
   /** @internal Whether `meet` would have nothing to do. */
@@ -89,45 +86,30 @@ export class Identity {
     await agreeing;
   }
 
-  /** @internal Returns a random nonce, followed by the box. */
-  box(other: string, plaintext: Uint8Array): Uint8Array {
-    const nonce = randomBytes(NONCE_BYTES);
-    return concatBytes(nonce, xsalsa20poly1305(this.#sharedKey(other), nonce).encrypt(plaintext));
+  /** @internal Returns `room` zeros for a header, a random nonce, and the box. */
+  box(other: string, plaintext: Uint8Array, room = 0): Bytes {
+    return primitives.box(this.#sharedKey(other), randomBytes(NONCE_BYTES), plaintext, room);
   }
 
   /** @internal Throws unless one of the two parties has made the box. */
-  unbox(other: string, box: Uint8Array): Uint8Array {
-    const nonce = new Uint8Array(box.subarray(0, NONCE_BYTES));
-    return xsalsa20poly1305(this.#sharedKey(other), nonce).decrypt(box.subarray(NONCE_BYTES));
+  unbox(other: string, box: Uint8Array): Bytes {
+    return primitives.unbox(this.#sharedKey(other), box.subarray(0, NONCE_BYTES), box.subarray(NONCE_BYTES));
   }
 
   async #agree(other: string): Promise<void> {
     await timeSlice();
-    this.#exchange ??= exchanger(ed25519.utils.toMontgomerySecret(this.#seed));
-    this.#remember(other, await this.#exchange(toMontgomery(other)));
+    this.#remember(other, await this.#keys.agreeSoon(hexToBytes(other)));
   }
 
   #sharedKey(other: string): Uint8Array {
-    const known = this.#sharedKeys.use(other);
-    if (known) return known;
-    const secret = ed25519.utils.toMontgomerySecret(this.#seed);
-    return this.#remember(other, x25519.getSharedSecret(secret, toMontgomery(other)));
+    return this.#sharedKeys.use(other) ?? this.#remember(other, this.#keys.agree(hexToBytes(other)));
   }
 
-  /** Derives the key from the result of X25519, as `crypto_box_beforenm` does. */
-  #remember(other: string, point: Uint8Array): Uint8Array {
-    const key = new Uint8Array(32);
-    hsalsa(u32(new TextEncoder().encode("expand 32-byte k")), u32(point), new Uint32Array(4), u32(key));
+  #remember(other: string, key?: Uint8Array): Uint8Array {
+    if (!key) throw invalid("the id is not an Ed25519 public key; check it for typing errors");
     this.#sharedKeys.set(other, key);
     return key;
   }
-}
-
-/** Returns the X25519 form of an id. */
-function toMontgomery(id: string): Uint8Array {
-  const publicKey = hexToBytes(id);
-  if (!isPublicKey(publicKey)) throw invalid("the id is not an Ed25519 public key; check it for typing errors");
-  return ed25519.utils.toMontgomery(publicKey);
 }
 
 export function parseIdentity(input: unknown): Identity {

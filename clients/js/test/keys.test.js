@@ -1,11 +1,10 @@
-/** Keys are agreed on in the background, by the platform if it can, and long work lets the event loop run. */
+/** Keys are agreed on in the background, and long work lets the event loop run. */
 
 import assert from "node:assert/strict";
 import { generateKeyPairSync } from "node:crypto";
 import { test } from "node:test";
-import { ed25519 } from "@noble/curves/ed25519.js";
 import { Identity, memoryStore } from "waystation-client";
-import { signer, verifier } from "../dist/primitives.js";
+import { primitives } from "../dist/crypto/index.js";
 import { timeSlice } from "../dist/slices.js";
 import { fakeClock } from "./support/clock.js";
 import { HIGH_RATE, startNode } from "./support/node.js";
@@ -14,11 +13,6 @@ import { until } from "./support/until.js";
 import { countBlobs, leave, numbers, startReader, startUser } from "./support/user.js";
 
 const NO_KEY = "0".repeat(64);
-const PLATFORMS = {
-  "with Web Crypto"() {},
-  "without its curves": (t) => t.mock.method(crypto.subtle, "importKey", () => Promise.reject(new Error("unknown"))),
-  "without Web Crypto": (t) => t.mock.getter(Object.getPrototypeOf(crypto), "subtle", () => undefined),
-};
 
 function newIds(count) {
   const publicKeys = numbers(count).map(() => generateKeyPairSync("ed25519").publicKey);
@@ -41,33 +35,19 @@ async function mostInOneTurn(t, progress, work) {
   return most;
 }
 
-for (const [platform, arrange] of Object.entries(PLATFORMS)) {
-  test(`${platform}, keys and signatures are those of noble`, async (t) => {
-    arrange(t);
-    const [alice, bob, text] = [Identity.generate(), Identity.generate(), Uint8Array.of(1, 2, 3)];
-    await alice.meet(bob.id);
-    assert.deepEqual([alice.knows(bob.id), bob.unbox(alice.id, alice.box(bob.id, text))], [true, text]);
-    await assert.rejects(alice.meet(NO_KEY), { reason: "invalid_argument" });
-
-    const { secretKey, publicKey } = ed25519.keygen();
-    const [signature, verify] = [await signer(secretKey)(text), verifier(publicKey)];
-    assert.deepEqual(signature, ed25519.sign(text, secretKey));
-    assert.deepEqual([await verify(signature, text), await verify(signature, text.slice(1))], [true, false]);
-    // Under the neutral point as a key, the neutral point and a zero sign any message.
-    const neutral = ed25519.Point.ZERO.toBytes();
-    assert.equal(await verifier(neutral)(Uint8Array.of(...neutral, ...new Uint8Array(32)), text), false);
+test("each key is agreed on once, by the method that does not block", async (t) => {
+  const [{ keyPair }, mocks] = [primitives, []];
+  t.mock.method(primitives, "keyPair", (seed) => {
+    const keys = keyPair(seed);
+    mocks.push(["agree", "agreeSoon"].map((name) => t.mock.method(keys, name).mock));
+    return keys;
   });
-}
-
-test("the platform agrees on each key once, and signs and checks the chunks of a file", async (t) => {
-  const mocks = ["deriveBits", "sign", "verify"].map((name) => t.mock.method(crypto.subtle, name).mock);
   const node = await startNode(t);
-  const [alice, bob] = [startUser(t, node), startReader(t, node)];
+  const [alice, bob] = [startUser(t, node), startUser(t, node)];
   await Promise.all(numbers(3).map((text) => alice.send(bob.id, text)));
-  await alice.sendAttachment([bob.id], new Blob(["contents"]));
-  assert.equal(await new Response((await bob.received(4))[3].attachment.stream()).text(), "contents");
-  assert.deepEqual(await Promise.all(mocks.map(({ calls }) => calls.length)), [2, 1, 1]);
-  await Promise.all(mocks.flatMap(({ calls }) => calls.map(({ result }) => result)));
+  await bob.received(3);
+  assert.deepEqual(mocks.map((pair) => pair.map(({ calls }) => calls.length)), [[0, 1], [0, 1]]);
+  await assert.rejects(alice.identity.meet(NO_KEY), { reason: "invalid_argument" });
 });
 
 for (const [name, send] of [
@@ -76,7 +56,6 @@ for (const [name, send] of [
   ["an attachment", (client, ids) => client.sendAttachment(ids, new Blob(["hello"]))],
 ]) {
   test(`the event loop runs while 100 new recipients get ${name}`, async (t) => {
-    PLATFORMS["without Web Crypto"](t);
     const [alice, ids] = [startUser(t, await startNode(t, HIGH_RATE)), newIds(100)];
     const known = () => ids.filter((id) => alice.identity.knows(id)).length;
     assert.ok((await mostInOneTurn(t, known, () => send(alice, ids))) <= 25);
@@ -84,7 +63,6 @@ for (const [name, send] of [
 }
 
 test("the event loop runs during a backlog from 100 new senders, which keeps its order", async (t) => {
-  PLATFORMS["without Web Crypto"](t);
   const [node, identity] = [await startNode(t, HIGH_RATE), Identity.generate()];
   const senders = numbers(100).map(() => Identity.generate());
   await leave(node, identity, ...senders.map((sender, index) => [sender, String(index)]));

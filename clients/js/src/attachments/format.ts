@@ -4,11 +4,9 @@
  * Every recipient knows the key, so it is the signature that keeps one of them from changing the file for the others.
  */
 
-import { xsalsa20poly1305 } from "@noble/ciphers/salsa.js";
 import { bytesToHex, concatBytes, createView, hexToBytes, randomBytes } from "@noble/ciphers/utils.js";
-import { ed25519 } from "@noble/curves/ed25519.js";
+import { KEY_BYTES, type KeyPair, NONCE_BYTES, primitives, type Verify } from "../crypto/index.js";
 import { WaystationError } from "../errors.js";
-import { hash, type Sign, signer, verifier, type Verify } from "../primitives.js";
 
 export const CHUNK_BYTES = { least: 1024, usual: 262_144, most: 1_048_576 };
 export const CHUNK_OVERHEAD = 104;
@@ -17,8 +15,6 @@ export const ID_BYTES = 32;
 const MAX_BYTES = { name: 1024, type: 255, data: 8192 };
 const POINTER_AT = { size: 64, chunkBytes: 72, name: 76 };
 const CHUNK_AT = { nonce: 64, box: 88 };
-/** To encrypt into a given buffer, noble needs this much room beyond the data. */
-const WORKSPACE_BYTES = 32;
 
 /** The part of a pointer that the application chooses. */
 export interface Description {
@@ -42,12 +38,12 @@ export interface Keys {
 }
 
 /** Preparing a key takes longer than using it, so that is done once for each file. */
-const signers = new WeakMap<Keys, Sign>();
+const signers = new WeakMap<Keys, KeyPair>();
 const verifiers = new WeakMap<Pointer, Verify>();
 
 export function newKeys(): Keys {
-  const { secretKey, publicKey } = ed25519.keygen();
-  return { id: bytesToHex(publicKey), key: bytesToHex(randomBytes(32)), seed: bytesToHex(secretKey) };
+  const [seed, key] = [randomBytes(KEY_BYTES), randomBytes(KEY_BYTES)];
+  return { id: bytesToHex(primitives.keyPair(seed).publicKey), key: bytesToHex(key), seed: bytesToHex(seed) };
 }
 
 export function countChunks({ size, chunkBytes }: Pointer): number {
@@ -103,28 +99,23 @@ export function attachmentIdOf(pointer: Uint8Array): string {
 }
 
 export async function sealFileChunk(keys: Keys, index: number, data: Uint8Array): Promise<Uint8Array> {
-  const sign = signers.get(keys) ?? signer(hexToBytes(keys.seed));
-  signers.set(keys, sign);
-  const nonce = randomBytes(CHUNK_AT.box - CHUNK_AT.nonce);
-  // Each further buffer of this size keeps the garbage collector busy, so the cipher works in the chunk itself.
-  const chunk = new Uint8Array(data.length + CHUNK_OVERHEAD);
-  const workspace = chunk.subarray(-(data.length + WORKSPACE_BYTES));
-  chunk.set(xsalsa20poly1305(hexToBytes(keys.key), nonce).encrypt(data, workspace), CHUNK_AT.box);
-  chunk.set(nonce, CHUNK_AT.nonce);
-  chunk.set(await sign(await statement(index, chunk.subarray(CHUNK_AT.nonce))));
+  const signer = signers.get(keys) ?? primitives.keyPair(hexToBytes(keys.seed));
+  signers.set(keys, signer);
+  const chunk = primitives.box(hexToBytes(keys.key), randomBytes(NONCE_BYTES), data, CHUNK_AT.nonce);
+  chunk.set(await signer.signSoon(await statement(index, chunk.subarray(CHUNK_AT.nonce))));
   return chunk;
 }
 
 /** Rejects with `damaged` unless the owner has sealed the chunk for this place in the file. */
 export async function openFileChunk(file: Pointer, index: number, chunk: Uint8Array): Promise<Uint8Array<ArrayBuffer>> {
-  const verify = verifiers.get(file) ?? verifier(hexToBytes(file.id));
+  const verify = verifiers.get(file) ?? primitives.verifier(hexToBytes(file.id));
   verifiers.set(file, verify);
   try {
     if (chunk.length !== chunkLength(file, index) + CHUNK_OVERHEAD) throw new Error("a chunk has the wrong length");
     const signed = await statement(index, chunk.subarray(CHUNK_AT.nonce));
     if (!(await verify(chunk.subarray(0, CHUNK_AT.nonce), signed))) throw new Error("a chunk has the wrong signature");
-    const nonce = new Uint8Array(chunk.subarray(CHUNK_AT.nonce, CHUNK_AT.box));
-    return new Uint8Array(xsalsa20poly1305(hexToBytes(file.key), nonce).decrypt(chunk.subarray(CHUNK_AT.box)));
+    const nonce = chunk.subarray(CHUNK_AT.nonce, CHUNK_AT.box);
+    return primitives.unbox(hexToBytes(file.key), nonce, chunk.subarray(CHUNK_AT.box));
   } catch (cause) {
     throw new WaystationError("damaged", undefined, cause);
   }
@@ -133,7 +124,7 @@ export async function openFileChunk(file: Pointer, index: number, chunk: Uint8Ar
 async function statement(index: number, body: Uint8Array): Promise<Uint8Array> {
   const place = new Uint8Array(4);
   createView(place).setUint32(0, index);
-  return concatBytes(new TextEncoder().encode("waystation attachment"), place, await hash(body));
+  return concatBytes(new TextEncoder().encode("waystation attachment"), place, await primitives.hashSoon(body));
 }
 
 function encodeDescription(description: Description): Uint8Array {

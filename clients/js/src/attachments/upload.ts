@@ -1,9 +1,9 @@
 /** Brings one file to the relay: it stores the chunks, and then the list of recipients. */
 
 import { bytesToHex, concatBytes, hexToBytes } from "@noble/ciphers/utils.js";
+import { primitives } from "../crypto/index.js";
 import { asError, WaystationError } from "../errors.js";
 import { checkSize } from "../outbox/transfer.js";
-import { hash } from "../primitives.js";
 import type { Records } from "../stores/records.js";
 import { secondsUntil } from "../time.js";
 import type { Channel } from "./channel.js";
@@ -138,7 +138,7 @@ export class Upload {
     let [count, size, digest] = [0, 0, ""];
     for await (const data of this.plan.source.chunks(chunkBytes)) {
       checkFits((size += data.length), maxBytes);
-      if (state.resumeKey) digest = bytesToHex(await hash(concatBytes(hexToBytes(digest), data)));
+      if (state.resumeKey) digest = bytesToHex(await primitives.hashSoon(concatBytes(hexToBytes(digest), data)));
       if (count >= state.stored) held.push({ index: count, data });
       if (++count < state.sent) continue;
       const hasChanged = count === state.sent ? digest !== state.digest : state.recipients !== undefined;

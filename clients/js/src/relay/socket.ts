@@ -51,15 +51,16 @@ export async function loadSockets(urls: string[], { identity, transport, WebSock
 
 /** Imports `ws` only under Node, so that a page needs neither the package nor a bundler. Rejects with `platform`. */
 async function loadWebSockets(given?: SocketClass): Promise<OpenSocket> {
-  const Socket: SocketClass | undefined = given ?? globalThis.WebSocket;
   if (!given && globalThis.process?.versions?.node) {
     try {
       return await loadWs();
     } catch (cause) {
       const advice = `the package ws does not load, so keep it out of your bundle: ${String(cause)}`;
-      if (!Socket) throw new WaystationError("platform", advice, cause);
+      if (!globalThis.WebSocket) throw new WaystationError("platform", advice, cause);
     }
   }
+  // Node takes a while to load its own class, which it does at the first look.
+  const Socket: SocketClass | undefined = given ?? globalThis.WebSocket;
   if (!Socket) throw new WaystationError("platform", "there is no WebSocket; pass a class as the option WebSocket");
   // Proxies tend to log URLs, but the standard class cannot set a header (RFC 6750). A JWT needs no escaping.
   return (url, token) => {
