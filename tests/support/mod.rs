@@ -28,6 +28,7 @@ pub mod metrics; // metrics of a node
 pub mod nginx; // a real proxy that ends TLS
 pub mod node; // a node in this process
 pub mod offload; // blobs that move to federated clusters
+pub mod own_network; // runs a test in a network namespace
 pub mod p2p; // nodes that serve libp2p peers
 pub mod pairing; // agents that pair by an invite
 pub mod pebble; // a certificate authority that speaks ACME

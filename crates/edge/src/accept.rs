@@ -132,7 +132,7 @@ fn admit(port: &Arc<Port>, stream: TcpStream, address: SocketAddr) {
     }
     // A port for both families shows IPv4 clients in mapped form, and TURN tells clients their address.
     let address = SocketAddr::new(address.ip().to_canonical(), address.port());
-    let client = ClientConnection::new(address, permit, &edge.metrics);
+    let client = ClientConnection::new(&stream, address, permit, &edge.metrics);
     let token = edge.inner.http.token();
     let port = port.clone();
     edge.supervisor.spawn_quiet(async move {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use http::{Extensions, HeaderMap, Request};
 use parking_lot::Mutex;
+use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 use super::Edge;
@@ -22,6 +23,8 @@ use waystation_security::subject::Subject;
 #[derive(Clone)]
 pub struct ClientConnection {
     address: SocketAddr,
+    /// Whether both ends of the TCP connection have a loopback address.
+    is_on_loopback: bool,
     /// Holds the connection's permit and its load, and counts it in the metrics. The permit is dropped first, so its
     /// place is free by the time that the metrics say so.
     counted: Arc<(Mutex<Permit>, Mutex<Load>, Counted)>,
@@ -30,9 +33,11 @@ pub struct ClientConnection {
 }
 
 impl ClientConnection {
-    pub(super) fn new(address: SocketAddr, permit: Permit, metrics: &Metrics) -> Self {
-        let counted = Counted::new(&metrics.edge.connections);
-        Self { address, counted: Arc::new((Mutex::new(permit), Mutex::default(), counted)), client_permit: None }
+    pub(super) fn new(stream: &TcpStream, address: SocketAddr, permit: Permit, metrics: &Metrics) -> Self {
+        let is_on_loopback =
+            address.ip().is_loopback() && stream.local_addr().is_ok_and(|own| own.ip().to_canonical().is_loopback());
+        let counted = Arc::new((Mutex::new(permit), Mutex::default(), Counted::new(&metrics.edge.connections)));
+        Self { address, is_on_loopback, counted, client_permit: None }
     }
 
     /// Returns the same connection with the address of the client that a trusted proxy has named, and its permit.
@@ -49,6 +54,12 @@ impl ClientConnection {
     /// Counts a request that has to wait for the throttle, and returns the connection's load.
     pub(super) fn add_load(&self, cost: f32, now: Instant) -> f32 {
         self.counted.1.lock().add(cost, now)
+    }
+
+    /// Whether the client is a program on this machine. The source address alone does not tell, because the sidecar of
+    /// a service mesh passes other machines' connections on from a loopback address.
+    pub(super) fn is_local(&self) -> bool {
+        self.is_on_loopback && self.address.ip().is_loopback()
     }
 
     /// Returns the other end of the TCP connection: a client, or a proxy.

@@ -1,6 +1,5 @@
 //! Connections between regions ask for BBR, and pages use several connections where that cannot be counted on.
 
-use std::env;
 use std::net::SocketAddr;
 use std::process::Command;
 
@@ -9,29 +8,13 @@ use waystation::cluster::proto::PullRequest;
 use waystation::domain::mailbox::MailboxKey;
 
 use crate::support::federation::{FEDERATION_SECRET, federation_settings, is_federated};
+use crate::support::own_network::is_in_own_network;
 use crate::support::{LONG_TIMEOUT, Process, TcpProxy, TestNode, id, until};
 
-const INSIDE: &str = "WAYSTATION_TEST_OWN_NETWORK";
-
 /// Reno is the default in this network, and the kernel refuses anything else for connections to 10.78.0.1.
-const NETWORK: &str = r#"PATH=$PATH:/usr/sbin:/sbin
-    ip link set lo up
-    ip address add 10.78.0.1/32 dev lo
+const NETWORK: &str = "ip address add 10.78.0.1/32 dev lo
     ip route replace local 10.78.0.1 dev lo table local congctl lock reno
-    echo reno > /proc/sys/net/ipv4/tcp_congestion_control
-    exec "$0" --include-ignored --exact "$1""#;
-
-/// Returns true in a network of the test's own. Elsewhere, it runs the test again in such a one.
-fn is_in_own_network() -> bool {
-    if env::var_os(INSIDE).is_some() {
-        return true;
-    }
-    let mut again = Command::new("unshare");
-    again.args(["--net", "sh", "-ec", NETWORK]).env(INSIDE, "1");
-    let output = again.arg(env::current_exe().unwrap()).arg(std::thread::current().name().unwrap()).output().unwrap();
-    assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 1 passed"), "{output:?}");
-    false
-}
+    echo reno > /proc/sys/net/ipv4/tcp_congestion_control";
 
 /// How many ends of the connections to this address use BBR, and how many use Reno.
 fn ends(address: SocketAddr) -> [usize; 2] {
@@ -75,7 +58,7 @@ async fn pages_use_the_main_connection_if_no_further_one_can_be_opened() {
 #[tokio::test]
 #[ignore = "needs root and iproute2, to make a network namespace"]
 async fn both_ends_of_all_connections_use_bbr_and_only_websockets_are_multiplied() {
-    if is_in_own_network() {
+    if is_in_own_network(NETWORK) {
         let us = node("us", "127.0.0.1:0", "").await;
         // The link and the small pages have a connection each.
         for (address, for_pages) in [(us.node().federated.unwrap(), 1), (us.public, 24)] {
@@ -88,7 +71,7 @@ async fn both_ends_of_all_connections_use_bbr_and_only_websockets_are_multiplied
 #[tokio::test]
 #[ignore = "needs root and iproute2, to make a network namespace"]
 async fn where_the_kernel_refuses_bbr_a_node_warns_and_pages_are_spread() {
-    if is_in_own_network() {
+    if is_in_own_network(NETWORK) {
         let us = node("us", "10.78.0.1:0", "").await;
         let address = us.node().federated.unwrap();
         let _eu = reader(&us, address).await;

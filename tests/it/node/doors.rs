@@ -16,6 +16,7 @@ use tokio::process::{Child, Command};
 use crate::admission::SECRET;
 use crate::support::application::{Application, handshake};
 use crate::support::dusk::{Credentials, TURN_CREDENTIALS};
+use crate::support::own_network::is_in_own_network;
 use crate::support::peer::TestPeer;
 use crate::support::process::waystation;
 use crate::support::release::CURRENT;
@@ -242,15 +243,9 @@ async fn check(number: u8, row: &[String], authority: &Authority) -> Vec<u16> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root and iproute2, to make network namespaces"]
 async fn strangers_can_use_what_the_manual_and_the_log_say_and_nothing_else() {
-    const MARK: &str = "WAYSTATION_TEST_HAS_NETWORK";
-    if std::env::var_os(MARK).is_none() {
-        let mut again = Command::new("unshare");
-        again.arg("-rn").arg(std::env::current_exe().unwrap()).env(MARK, "yes").args(["--ignored", "node::doors::"]);
-        let output = again.output().await.unwrap();
-        let [printed, errors] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
-        return assert!(printed.contains("ok. 1 passed"), "{printed}{errors}");
+    if !is_in_own_network("") {
+        return;
     }
-    shell("ip link set lo up").await;
     choose_provider();
     let (rows, authority) = (table("### What strangers can use\n"), Authority::new());
     let checks = stream::iter((1..).zip(&rows)).map(|(number, row)| check(number, row, &authority));
@@ -260,4 +255,24 @@ async fn strangers_can_use_what_the_manual_and_the_log_say_and_nothing_else() {
     let public = table("## Ports\n").into_iter().filter(|row| row[2] == "All addresses");
     let public = public.map(|row| row[0].split(' ').next().unwrap().parse::<u16>().unwrap());
     assert_eq!(Vec::from_iter(BTreeSet::from_iter(public)), reached[0]);
+}
+
+#[tokio::test]
+#[ignore = "needs root and iproute2, to make a network namespace"]
+async fn a_sidecar_is_not_taken_for_a_program_on_this_machine() {
+    if !is_in_own_network("ip address add 10.78.0.1/32 dev lo") {
+        return;
+    }
+    let (files, folder) = (TlsFiles::new(&Authority::new(), &[NAME]), tempfile::tempdir().unwrap());
+    let mut node = Command::new(CURRENT);
+    node.current_dir(&folder).env_clear().envs(settings("`RELAY_TLS_CERT=…` `RELAY_TLS_KEY=…`", &files));
+    let mut node = node.stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+    let mut log = lines(node.stderr.take());
+    line_with(&mut log, "Open to ").await;
+
+    // Istio passes other pods' connections on from this address, to the address that they have called.
+    let source = Some(Ipv4Addr::new(127, 0, 0, 6).into());
+    let refusal = Socket::open(([10, 78, 0, 1], 8080).into(), "/", source).await.err().unwrap();
+    assert!(refusal.to_string().contains("403"), "{refusal}");
+    Socket::open((Ipv4Addr::LOCALHOST, 8080).into(), "/", source).await.unwrap();
 }

@@ -24,11 +24,11 @@ async fn refuse_other_machines(State(edge): State<Edge>, request: Request, next:
     let is_probe = matches!(path, "/health" | "/up" | "/ready") || path.starts_with(CHALLENGE_PATH);
     // Mailbox clients may open a WebSocket on any path that has no route.
     let is_probe = is_probe && !request.headers().contains_key(UPGRADE);
-    let source = request.extensions().get::<ClientConnection>().map(|connection| connection.address().ip());
-    if is_probe || source.is_some_and(|ip| ip.is_loopback()) {
+    let connection = request.extensions().get::<ClientConnection>();
+    if is_probe || connection.is_some_and(ClientConnection::is_local) {
         return next.run(request).await;
     }
-    source.into_iter().for_each(|ip| edge.refuse(Refused::TlsRequired, ip));
+    connection.into_iter().for_each(|connection| edge.refuse(Refused::TlsRequired, connection.address().ip()));
     let detail = "this relay serves its clients only over TLS: use its https:// or wss:// URL";
     Problem { dcp_code: Some("RELAY_UNAVAILABLE"), ..Problem::new(StatusCode::FORBIDDEN, "tls_required", detail) }
         .into_response()
