@@ -35,6 +35,9 @@ use waystation_store::{Opening, Records, RocksStore};
 /// Timeout for the store to forget a dismissed node. The next round tries again.
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Timeout for saving the note of arrivals before a backup. Without the note, a restore may report a loss too many.
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Most requests that wait. Further callers wait for room.
 const QUEUED_REQUESTS: usize = 16;
 
@@ -146,7 +149,7 @@ impl LossReport {
         loop {
             let is_joining = !self.joining.has_ended();
             let was_evacuated = drain.borrow().is_evacuated;
-            let _ = tokio::time::timeout(STORE_TIMEOUT, self.note_arrivals()).await;
+            self.note_arrivals(STORE_TIMEOUT).await;
             view.mark_unchanged();
             let live = self.read_gossip();
             if let Err(error) = self.publish(&live).await
@@ -166,16 +169,16 @@ impl LossReport {
             match request {
                 Request::Dismiss(node, answer) => drop(answer.send(self.dismiss(&node).await)),
                 Request::NoteArrivals(done) => {
-                    self.note_arrivals().await;
+                    self.note_arrivals(BACKUP_TIMEOUT).await;
                     let _ = done.send(());
                 }
             }
         }
     }
 
-    async fn note_arrivals(&mut self) {
+    async fn note_arrivals(&mut self, timeout: Duration) {
         if let Some(arrivals) = &mut self.arrivals {
-            arrivals.update(self.mailbox.arrived_blobs()).await;
+            let _ = tokio::time::timeout(timeout, arrivals.update(self.mailbox.arrived_blobs())).await;
         }
     }
 
