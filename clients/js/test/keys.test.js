@@ -5,6 +5,7 @@ import { generateKeyPairSync } from "node:crypto";
 import { test } from "node:test";
 import { Identity, memoryStore } from "waystation-client";
 import { primitives } from "../dist/crypto/index.js";
+import { portable } from "../dist/crypto/portable.js";
 import { timeSlice } from "../dist/slices.js";
 import { fakeClock } from "./support/clock.js";
 import { HIGH_RATE, startNode } from "./support/node.js";
@@ -13,6 +14,12 @@ import { until } from "./support/until.js";
 import { countBlobs, leave, numbers, startReader, startUser } from "./support/user.js";
 
 const NO_KEY = "0".repeat(64);
+
+/** Gives new identities the slowest way to agree on keys, which does all its work on this thread. */
+function withNobleAlone(t) {
+  t.mock.method(primitives, "keyPair", portable.keyPair);
+  t.mock.getter(Object.getPrototypeOf(crypto), "subtle", () => undefined);
+}
 
 function newIds(count) {
   const publicKeys = numbers(count).map(() => generateKeyPairSync("ed25519").publicKey);
@@ -56,6 +63,7 @@ for (const [name, send] of [
   ["an attachment", (client, ids) => client.sendAttachment(ids, new Blob(["hello"]))],
 ]) {
   test(`the event loop runs while 100 new recipients get ${name}`, async (t) => {
+    withNobleAlone(t);
     const [alice, ids] = [startUser(t, await startNode(t, HIGH_RATE)), newIds(100)];
     const known = () => ids.filter((id) => alice.identity.knows(id)).length;
     assert.ok((await mostInOneTurn(t, known, () => send(alice, ids))) <= 25);
@@ -63,6 +71,7 @@ for (const [name, send] of [
 }
 
 test("the event loop runs during a backlog from 100 new senders, which keeps its order", async (t) => {
+  withNobleAlone(t);
   const [node, identity] = [await startNode(t, HIGH_RATE), Identity.generate()];
   const senders = numbers(100).map(() => Identity.generate());
   await leave(node, identity, ...senders.map((sender, index) => [sender, String(index)]));
