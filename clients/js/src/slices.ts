@@ -5,6 +5,9 @@
 
 const SLICE_MS = 8;
 
+/** In Node, a port is also an event emitter. */
+type Port = MessagePort & { once?(event: "message", listener: () => void): void };
+
 let beganAt = 0;
 let last = Promise.resolve();
 
@@ -23,8 +26,12 @@ export function timeSlice(): Promise<void> {
 async function nextSlice(): Promise<void> {
   await new Promise((resolve) => {
     if (!globalThis.MessageChannel) return void setTimeout(resolve);
-    const { port1, port2 } = new MessageChannel();
-    port1.onmessage = () => resolve(port1.close());
+    const { port1, port2 }: Record<"port1" | "port2", Port> = new MessageChannel();
+    const resume = (): void => resolve(port1.close());
+    // To make an event for `onmessage`, Node first loads its HTTP client, which takes as long as several slices.
+    if (port1.once) port1.once("message", resume);
+    else port1.onmessage = resume;
+    port1.start();
     port2.postMessage(null);
   });
   beganAt = performance.now();

@@ -1,8 +1,10 @@
 /** Keys are agreed on in the background, and long work lets the event loop run. */
 
 import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
 import { generateKeyPairSync } from "node:crypto";
 import { test } from "node:test";
+import { promisify } from "node:util";
 import { Identity, memoryStore } from "waystation-client";
 import { primitives } from "../dist/crypto/index.js";
 import { portable } from "../dist/crypto/portable.js";
@@ -88,6 +90,22 @@ test("steps take their turns in order, also without MessageChannel", async (t) =
   const work = () => Promise.all(numbers(100).map((step) => timeSlice().then(() => steps.push(step))));
   assert.ok((await mostInOneTurn(t, () => steps.length, work)) <= 25);
   assert.deepEqual(steps, numbers(100));
+});
+
+test("a first message to a group does not make Node load its HTTP client, which blocks for long", async (t) => {
+  const program = `
+    import { connect, Identity } from "waystation-client";
+    const [urls, ...ids] = process.argv.slice(1);
+    const hasLoaded = () => process.moduleLoadList.some((name) => name.includes("undici"));
+    const client = connect({ urls, identity: Identity.generate() });
+    for (const { result } of await client.sendToMany(ids, "hello")) await result;
+    await client.close();
+    const before = hasLoaded();
+    new Headers();
+    console.log(JSON.stringify([before, hasLoaded()]));`;
+  const line = ["--input-type=module", "-e", program, (await startNode(t)).url, ...newIds(3)];
+  const { stdout } = await promisify(execFile)(process.execPath, line, { cwd: new URL("..", import.meta.url) });
+  assert.deepEqual(JSON.parse(stdout), [false, true]);
 });
 
 test("a message to a group is saved before its keys are known, so the next client can send it", async (t) => {
