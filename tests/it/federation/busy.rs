@@ -54,9 +54,14 @@ async fn a_lookup_at_a_busy_cluster_is_repeated_until_it_answers() {
     metric_is(node.public, r#"waystation_federation_lookups_total{reason="busy"}"#, |value| value == 1.0).await;
     // The node does not remember that the vault was not found.
     agent.send_frame("request", envelope(VAULT, "req_2")).await;
-    let (ask, _) = link.next().await;
-    link.reply(ask, located());
-    let (_, Body::Deliver(sent)) = link.next().await else { panic!("it is not sent the request") };
+    let sent = loop {
+        match link.next().await {
+            (_, Body::Deliver(sent)) => break sent,
+            // The last repeat of the first lookup may have timed out before this cluster has read it.
+            (ask, Body::Locate(_)) => link.reply(ask, located()),
+            other => panic!("{other:?}"),
+        }
+    };
     assert_eq!(sent.request_id, "req_2");
 }
 
