@@ -1,17 +1,16 @@
 import assert from "node:assert/strict";
-import { execFile } from "node:child_process";
 import { randomBytes } from "node:crypto";
 import dns from "node:dns";
 import { once } from "node:events";
 import { createServer } from "node:net";
 import { test } from "node:test";
-import { promisify } from "node:util";
 import timers from "@sinonjs/fake-timers";
 import { Identity } from "waystation-client";
 import WebSocket from "ws";
 import { DAY_MS } from "../dist/time.js";
 import { fakeClock } from "./support/clock.js";
 import { startNode } from "./support/node.js";
+import { runProgram } from "./support/program.js";
 import { startProxy } from "./support/proxy.js";
 import { startDead, startRefusing, startScripted, WELCOME } from "./support/scripted.js";
 import { until } from "./support/until.js";
@@ -161,9 +160,7 @@ test("the process exits after close, also if the node is silent and a send has a
     console.log((await client.caughtUp()).reason);
     await client.close();
     await connect({ urls: "${url}", identity }).close();`;
-  const options = { cwd: import.meta.dirname, timeout: 25_000 };
-  const { stdout } = await promisify(execFile)(process.execPath, ["--input-type=module", "-e", program], options);
-  assert.equal(stdout, "unavailable\nclosed\n");
+  assert.equal(await runProgram(program, { timeout: 25_000 }), "unavailable\nclosed\n");
 });
 
 test("the failure of each node is reported once, although they have the same reason", async (t) => {

@@ -1,16 +1,15 @@
 /** Each implementation of the primitives gives the results of libsodium's WebAssembly, and the fastest one is used. */
 
 import assert from "node:assert/strict";
-import { execFile } from "node:child_process";
 import { createHash } from "node:crypto";
 import { test } from "node:test";
-import { promisify } from "node:util";
 import { ED25519_TORSION_SUBGROUP, ed25519 } from "@noble/curves/ed25519.js";
 import * as fc from "fast-check";
 import sodium from "libsodium-wrappers";
 import { primitives } from "../dist/crypto/index.js";
 import { portable } from "../dist/crypto/portable.js";
 import { startNode } from "./support/node.js";
+import { runProgram } from "./support/program.js";
 import { startUser } from "./support/user.js";
 
 await sodium.ready;
@@ -111,8 +110,7 @@ for (const [flags, answer] of [[[], "by libsodium"], [["--no-addons"], "by noble
     const [alice, bob] = [startUser(t, node, { onAttachment }), startUser(t, node)];
     await bob.close();
     await alice.sendAttachment([bob.id], new Blob(["read"]));
-    const line = [...flags, "--input-type=module", "--eval", ECHO, node.url, bob.identity.exportSecret()];
-    await promisify(execFile)(process.execPath, line, { cwd: new URL("..", import.meta.url) });
+    await runProgram(ECHO, { flags, args: [node.url, bob.identity.exportSecret()] });
     await alice.caughtUp();
     assert.deepEqual(answers, [`read ${answer}`]);
   });

@@ -1,16 +1,15 @@
 /** Keys are agreed on in the background, and long work lets the event loop run. */
 
 import assert from "node:assert/strict";
-import { execFile } from "node:child_process";
 import { generateKeyPairSync } from "node:crypto";
 import { test } from "node:test";
-import { promisify } from "node:util";
 import { Identity, memoryStore } from "waystation-client";
 import { primitives } from "../dist/crypto/index.js";
 import { portable } from "../dist/crypto/portable.js";
 import { timeSlice } from "../dist/slices.js";
 import { fakeClock } from "./support/clock.js";
 import { HIGH_RATE, startNode } from "./support/node.js";
+import { runProgram } from "./support/program.js";
 import { startDead } from "./support/scripted.js";
 import { until } from "./support/until.js";
 import { countBlobs, leave, numbers, startReader, startUser } from "./support/user.js";
@@ -103,9 +102,8 @@ test("a first message to a group does not make Node load its HTTP client, which 
     const before = hasLoaded();
     new Headers();
     console.log(JSON.stringify([before, hasLoaded()]));`;
-  const line = ["--input-type=module", "-e", program, (await startNode(t)).url, ...newIds(3)];
-  const { stdout } = await promisify(execFile)(process.execPath, line, { cwd: new URL("..", import.meta.url) });
-  assert.deepEqual(JSON.parse(stdout), [false, true]);
+  const args = [(await startNode(t)).url, ...newIds(3)];
+  assert.deepEqual(JSON.parse(await runProgram(program, { args })), [false, true]);
 });
 
 test("a message to a group is saved before its keys are known, so the next client can send it", async (t) => {
