@@ -3,6 +3,7 @@
 import { bytesToHex, hexToBytes, isBytes, randomBytes } from "@noble/ciphers/utils.js";
 import { invalid, parseKey, SECRET_PREFIX } from "./arguments.js";
 import { type Bytes, KEY_BYTES, type KeyPair, NONCE_BYTES, primitives, TAG_BYTES } from "./crypto/index.js";
+import { nonce } from "./crypto/nonces.js";
 import { Lru } from "./lru.js";
 import { checkPlatform } from "./platform.js";
 import { decodeSecret, encodeSecret } from "./secret.js";
@@ -88,7 +89,7 @@ export class Identity {
 
   /** @internal Returns `room` zeros for a header, a random nonce, and the box. */
   box(other: string, plaintext: Uint8Array, room = 0): Bytes {
-    return primitives.box(this.#sharedKey(other), randomBytes(NONCE_BYTES), plaintext, room);
+    return primitives.box(this.#sharedKey(other), nonce(NONCE_BYTES), plaintext, room);
   }
 
   /** @internal Throws unless one of the two parties has made the box. */

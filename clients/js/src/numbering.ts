@@ -3,7 +3,8 @@
  * remembers any number of them as one range. Streams have random ids, so tabs and restarts need no shared counter.
  */
 
-import { bytesToHex, randomBytes } from "@noble/ciphers/utils.js";
+import { bytesToHex } from "@noble/ciphers/utils.js";
+import { nonce } from "./crypto/nonces.js";
 import { Lru } from "./lru.js";
 
 const MAX_STREAMS = 10_000;
@@ -43,7 +44,7 @@ export class Numbering {
   }
 
   #newStream(): string {
-    const start = this.asksForReceipts ? RECEIPT_MARK + bytesToHex(randomBytes(4)) : bytesToHex(randomBytes(12));
+    const start = this.asksForReceipts ? RECEIPT_MARK + bytesToHex(nonce(4)) : bytesToHex(nonce(12));
     return start + ROUND_MARK;
   }
 }

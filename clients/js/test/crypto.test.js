@@ -7,6 +7,7 @@ import { ED25519_TORSION_SUBGROUP, ed25519 } from "@noble/curves/ed25519.js";
 import * as fc from "fast-check";
 import sodium from "libsodium-wrappers";
 import { primitives } from "../dist/crypto/index.js";
+import { nonce } from "../dist/crypto/nonces.js";
 import { portable } from "../dist/crypto/portable.js";
 import { startNode } from "./support/node.js";
 import { runProgram } from "./support/program.js";
@@ -115,3 +116,20 @@ for (const [flags, answer] of [[[], "by libsodium"], [["--no-addons"], "by noble
     assert.deepEqual(answers, [`read ${answer}`]);
   });
 }
+
+test("the nonces of a burst are all different, and take few calls of the generator", (t) => {
+  const { mock } = t.mock.method(crypto, "getRandomValues");
+  const lengths = Array.from({ length: 1000 }, (_, index) => (index % 3 ? 24 : 12));
+  const nonces = lengths.map((length) => nonce(length));
+  assert.deepEqual(nonces.map(({ length }) => length), lengths);
+  const pieces = Buffer.concat(nonces).toString("hex").match(/.{24}/g);
+  assert.equal(new Set(pieces).size, pieces.length);
+  assert.ok(mock.callCount() <= 20);
+});
+
+test("no random bytes are kept for later, when a copy of the process might use them too", async (t) => {
+  nonce(24);
+  await Promise.resolve();
+  t.mock.method(crypto, "getRandomValues", (bytes) => bytes.fill(7));
+  assert.deepEqual(nonce(24), new Uint8Array(24).fill(7));
+});

@@ -19,7 +19,8 @@ const pick = (object, like) => Object.fromEntries(Object.keys(like).map((name) =
 function fixRandom(t, ...values) {
   const random = globalThis.crypto.getRandomValues.bind(globalThis.crypto);
   t.mock.method(globalThis.crypto, "getRandomValues", (array) => {
-    if (values[0]?.length !== 2 * array.length) return random(array);
+    const isPoolOfNonces = values.length > 0 && array.length > 1000;
+    if (!isPoolOfNonces && values[0]?.length !== 2 * array.length) return random(array);
     array.set(bytes(values.shift()));
     return array;
   });
