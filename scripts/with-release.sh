@@ -31,9 +31,6 @@ build_release() (
     [ "$(grep -m 1 '^version' "$source/Cargo.toml")" != "$(grep -m 1 '^version' Cargo.toml)" ] ||
         fail "$commit has the same version as this tree; raise the version in Cargo.toml"
     sed -n '/^\[profile\./,$p' Cargo.toml >"$source/profiles.toml"
-    # Releases before 0.5.0 lack crates/rocksdb. Their linker looks in ROCKSDB_LIB_DIR, which is a relative path.
-    rocksdb=$(scripts/tools/rocksdb.sh)
-    ln -s "$rocksdb" "$source/waystation-rocksdb"
     CARGO_INCREMENTAL=0 CARGO_BUILD_BUILD_DIR=$(target_dir) cargo build --locked --config "$source/profiles.toml" \
         --config profile.dev.debug=0 --manifest-path "$source/Cargo.toml" --target-dir "$source/target" \
         --features tokio/test-util

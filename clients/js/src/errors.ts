@@ -23,7 +23,7 @@ const EXPLANATIONS = {
   disconnected: "There is no connection to the relay",
   unresponsive: "The node does not answer",
   draining: "The node is leaving service",
-  outdated_node: "The node is too old for this library; upgrade it to 0.5.0 or later",
+  outdated_node: "The node is too old for this library; upgrade it to 0.6.0 or later",
   protocol_error: "The server does not speak the mailbox protocol",
   refused: "The relay has refused the request",
   rate_limited: "The relay's rate limit is reached, or it is overloaded",

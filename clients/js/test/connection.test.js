@@ -16,7 +16,7 @@ import { startDead, startRefusing, startScripted, WELCOME } from "./support/scri
 import { until } from "./support/until.js";
 import { numbers, startUser } from "./support/user.js";
 
-const OUTDATED = { ...WELCOME, features: WELCOME.features.filter((feature) => feature !== "catch_up") };
+const OUTDATED = { ...WELCOME, features: WELCOME.features.filter((feature) => feature !== "to_keys") };
 
 for (const [signal, reason] of [["SIGKILL", "disconnected"], ["SIGTERM", "draining"], ["SIGSTOP", "unresponsive"]]) {
   test(`an idle client leaves a node that got ${signal}, with the reason ${reason}`, async (t) => {

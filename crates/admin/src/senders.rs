@@ -94,7 +94,7 @@ impl Service {
         ListSendersResponse { senders, addresses, failures }
     }
 
-    /// Another node has another hash for an address while the secret is replaced, or if it runs 0.5.0.
+    /// Another node has another hash for an address while the secret is replaced.
     fn with_own_hash(&self, sender: Sender) -> Sender {
         let Some(digest) = DigestKey::from_hex(&sender.hash).filter(|_| sender.kind == "address") else {
             return sender;

@@ -99,11 +99,6 @@ impl Dialer {
         self.options.urls.len()
     }
 
-    /// Returns the index of the node that is in use, or that is tried next.
-    pub(super) fn node(&self) -> usize {
-        self.current
-    }
-
     /// Warns, unless this was the last warning about the current node.
     pub(super) fn warn_once(&mut self, text: String) {
         self.warn(self.current, text);

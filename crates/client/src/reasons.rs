@@ -70,7 +70,7 @@ reasons! {
         address",
     ClockSkew "clock_skew" "this machine's clock is over a minute off the relay's",
     NoiseRequired "noise_required" "the relay requires Noise: append # and the key from its /pubkey to the URL",
-    OutdatedNode "outdated_node" "the node is too old for this client: ask its operator to upgrade it to 0.5.0 or \
+    OutdatedNode "outdated_node" "the node is too old for this client: ask its operator to upgrade it to 0.6.0 or \
         later",
 }
 

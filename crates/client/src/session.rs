@@ -31,9 +31,9 @@ use waystation_wire::vauchi::payload::{ClientPayload, Ping};
 use waystation_wire::vauchi::proof::Proof;
 use waystation_wire::vauchi::reply::{Reply, Terms};
 
-/// The newest feature that the client relies on. Every node has it since 0.5.0, whatever its settings, and
+/// The newest feature that the client relies on. Every node has it since 0.6.0, whatever its settings, and
 /// then also has all the others.
-const REQUIRED_FEATURE: &str = "catch_up";
+const REQUIRED_FEATURE: &str = "to_keys";
 
 /// Interval between heartbeats, unless the relay's idle timeout needs a shorter one.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);

@@ -24,7 +24,6 @@ use crate::proto::{self, CompareRows, RowsCompared, SharedRecord, frame::Body, r
 use crate::purges::{PURGES, PurgeHandler};
 use waystation_domain::ids::NodeRun;
 use waystation_domain::placement::KeyHash;
-use waystation_domain::previous_release::KNOWS_PURGES;
 use waystation_platform::time;
 use waystation_runtime::hash::{HashMap, HashSet};
 use waystation_runtime::slot::Slot;
@@ -258,11 +257,10 @@ impl Rows {
         // All keys in the range share the beginning of its two ends, so a narrow range reads no rows beyond that.
         let common = range.after.iter().zip(&range.until).take_while(|(one, other)| one == other).count();
         let prefix = range.after.get(..common).filter(|common| common.starts_with(prefix)).unwrap_or(prefix);
-        let compared = match range.fetches {
+        match range.fetches {
             true => self.answer_fetch(prefix, range, keeps).await,
             false => self.answer_page(prefix, range, keeps).await,
-        };
-        Ok(RowsCompared { knows_purges: KNOWS_PURGES, ..compared? })
+        }
     }
 
     async fn answer_page(

@@ -264,7 +264,7 @@ mod tests {
             grpc: "relay-1.internal:7443".into(),
             region: "eu-west".parse().unwrap(),
             shared_store: Some("pg-1".parse().unwrap()),
-            version: "0.5.0".into(),
+            version: "0.6.0".into(),
             protocol: PROTOCOL,
             draining: true,
             unwritable: false,
@@ -332,7 +332,7 @@ mod tests {
             read(&pairs)
         };
         assert_eq!(read(&[]), Err(NodeInfoError::Unknown));
-        assert!(matches!(with("version", "0.4.0"), Err(NodeInfoError::Outdated(_))));
+        assert!(matches!(with("version", "0.5.0"), Err(NodeInfoError::Outdated(_))));
         assert_eq!(with("protocol", "99"), Err(NodeInfoError::Protocol(99)));
         assert_eq!(with("protocol", "new"), Err(NodeInfoError::Bad("protocol")));
         assert_eq!(with("region", "two words"), Err(NodeInfoError::Bad("region")));

@@ -3,7 +3,7 @@
 use semver::Version;
 
 /// The oldest such release. Data from all earlier ones still opens.
-pub const OLDEST: Version = Version::new(0, 5, 0);
+pub const OLDEST: Version = Version::new(0, 6, 0);
 
 /// The other side runs a release before [`OLDEST`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -28,10 +28,10 @@ mod tests {
 
     #[test]
     fn versions_are_compared_by_their_numbers() {
-        for version in ["0.1.0", "0.4.0", "0.4.19", "0.5.0-rc.1"] {
+        for version in ["0.1.0", "0.5.0", "0.5.19", "0.6.0-rc.1"] {
             assert!(Outdated::of(version).is_some_and(|outdated| outdated.to_string().contains(version)), "{version}");
         }
-        for version in ["0.5.0", "0.5.1", "0.10.0", "1.0.0-rc.1", env!("CARGO_PKG_VERSION")] {
+        for version in ["0.6.0", "0.6.1", "0.10.0", "1.0.0-rc.1", env!("CARGO_PKG_VERSION")] {
             assert_eq!(Outdated::of(version), None, "{version}");
         }
     }

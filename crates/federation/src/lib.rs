@@ -84,7 +84,6 @@ use waystation_cluster::view::Member;
 use waystation_config::{FederationConfig, Secret};
 use waystation_domain::ids::{ClusterId, NodeId, Region};
 use waystation_domain::limits::MAX_PUBLIC_URL_BYTES;
-use waystation_domain::previous_release::FEDERATION_REVISION;
 use waystation_domain::release::Outdated;
 use waystation_observe::log_limiter::LogLimiter;
 use waystation_observe::metrics::{Metrics, count};
@@ -251,7 +250,6 @@ impl Inner {
             region: settings.region.to_string(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             public_url: settings.config.public_url.clone().unwrap_or_default(),
-            revision: FEDERATION_REVISION,
             instance: settings.instance.clone(),
             members: vec![identity::digest(&self.cluster.me)],
             ..Hello::default()

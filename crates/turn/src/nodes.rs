@@ -12,7 +12,6 @@ use tokio::sync::Notify;
 use waystation_cluster::membership::Membership;
 use waystation_cluster::view::View;
 use waystation_domain::ids::{Generation, NodeId, NodeRun};
-use waystation_domain::previous_release::TURN_LINK_KINDS;
 use waystation_wire::turn_link::{self, KeyId, LinkKey, Opened, Rejected, ReplayWindow};
 
 use super::server_info::ServerInfo;
@@ -85,7 +84,7 @@ pub type Windows = HashMap<NodeRun, Arc<ReplayWindow>>;
 impl LinkInfo {
     fn to_text(&self) -> String {
         let ips: String = self.ips.iter().map(|ip| format!(" {ip}")).collect();
-        format!("{} {}-{}{ips} {TURN_LINK_KINDS}", self.link, self.ports.start(), self.ports.end())
+        format!("{} {}-{}{ips}", self.link, self.ports.start(), self.ports.end())
     }
 
     fn parse(text: &str) -> Option<Self> {
@@ -270,11 +269,10 @@ mod tests {
             ports: 49_152..=65_535,
             ips: vec!["192.0.2.1".parse().unwrap(), "2001:db8::1".parse().unwrap()],
         };
-        let addresses = "[fd00::1]:7403 49152-65535 192.0.2.1 2001:db8::1";
-        let text = format!("{addresses} {TURN_LINK_KINDS}");
+        let text = "[fd00::1]:7403 49152-65535 192.0.2.1 2001:db8::1";
         assert_eq!(link_info.to_text(), text);
         assert_eq!(LinkInfo::parse(&format!("{text} mtu=1400")).as_ref(), Some(&link_info));
-        assert_eq!(LinkInfo::parse(addresses), Some(link_info));
+        assert_eq!(LinkInfo::parse(text), Some(link_info));
         for bad in ["", "10.0.0.1:7403", "10.0.0.1 1-2", "relay:7403 1-2", "10.0.0.1:7403 1-70000", "10.0.0.1:7403 1"] {
             assert_eq!(LinkInfo::parse(bad), None, "{bad:?}");
         }

@@ -12,8 +12,8 @@ use waystation_cluster::proto;
 /// Most tickets of one request. Beyond that, it counts as delivered.
 const MAX_TICKETS: usize = 8;
 
-/// The tickets of a request, each with whether it is held here. A request without any may be delivered many times: it
-/// is a read, or has passed through a node of release 0.5.0, which knows no tickets.
+/// The tickets of a request, each with whether it is held here. A request without any, such as a read, may be
+/// delivered many times.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tickets(SmallVec<(u64, bool), 1>);
 

@@ -24,15 +24,11 @@ use aws_lc_rs::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use sha2::{Digest, Sha256};
 
 use waystation_domain::ids::ClusterId;
-use waystation_domain::previous_release::GOSSIP_MESSAGE_NUMBER;
 
 pub use reassembler::Reassembler;
 
-/// Longest UDP payload over IPv4: 65,535 minus 20 bytes of IP header and 8 of UDP header.
-pub const MAX_DATAGRAM_BYTES: usize = 65_507;
-
-/// Longest payload that can be sealed: the gossip library's own datagrams are at most as long.
-pub const MAX_PAYLOAD_BYTES: usize = MAX_DATAGRAM_BYTES;
+/// Longest payload that can be sealed. The gossip library's messages are at most as long as a UDP payload over IPv4.
+pub const MAX_PAYLOAD_BYTES: usize = 65_507;
 
 /// Longest datagram that needs no IP fragments: with its headers it fits the smallest MTU of IPv6, 1,280 bytes.
 pub const UNFRAGMENTED_BYTES: usize = 1200;
@@ -143,7 +139,7 @@ impl Sealer {
             return Err(SealError::TooLong(payload.len()));
         }
         if payload.len() <= PART_BYTES {
-            return Ok(vec![self.seal_part(payload, nonce(), GOSSIP_MESSAGE_NUMBER, 0, 1)?]);
+            return Ok(vec![self.seal_part(payload, nonce(), [0; 4], 0, 1)?]);
         }
         let parts = payload.chunks(PART_BYTES);
         let count = u8::try_from(parts.len()).map_err(|_| SealError::TooLong(payload.len()))?;
@@ -246,17 +242,6 @@ mod tests {
         let payloads = parts.iter().rev().filter_map(|part| reassembler.add(sender(), sealer.open(part).unwrap(), now));
         assert_eq!(payloads.collect::<Vec<_>>(), [payload]);
         assert!(sealer.seal(&vec![9; MAX_PAYLOAD_BYTES + 1], nonces()).is_err());
-    }
-
-    #[test]
-    fn a_payload_in_two_long_halves_is_read() {
-        let (sealer, payload) = (sealer(1, "c"), vec![9; MAX_PAYLOAD_BYTES]);
-        let (mut reassembler, mut whole) = (Reassembler::default(), None);
-        for (index, half) in (0..).zip(payload.chunks(MAX_PAYLOAD_BYTES.div_ceil(2))) {
-            let datagram = sealer.seal_part(half, [index; 12], [2; 4], index, 2).unwrap();
-            whole = reassembler.add(sender(), sealer.open(&datagram).unwrap(), Instant::now());
-        }
-        assert_eq!(whole, Some(payload));
     }
 
     #[test]

@@ -43,11 +43,10 @@ impl AdmissionCheck {
     }
 }
 
-/// Returns since when the node with this gossip has required tokens, if it does. The last release gossips no time.
+/// Returns since when the node with this gossip has required tokens, if it does.
 pub fn required_since(gossip: &str) -> Option<Millis> {
-    let pairs = || gossip.split(' ').filter_map(|pair| pair.split_once('='));
-    let since = pairs().find(|(name, _)| *name == SINCE).map(|(_, time)| Millis(time.parse().unwrap_or_default()));
-    since.or_else(|| pairs().any(|(name, value)| name.ends_with("-admission") && value == "true").then_some(Millis(0)))
+    let (_, time) = gossip.split(' ').filter_map(|pair| pair.split_once('=')).find(|(name, _)| *name == SINCE)?;
+    Some(Millis(time.parse().unwrap_or_default()))
 }
 
 /// Returns the first setting on which the other node's gossip disagrees. Settings that it does not publish are not
@@ -66,8 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_gossips_no_time_has_always_required_tokens_if_any_service_does() {
-        assert_eq!(required_since("vault-admission=false mailbox-admission=true"), Some(Millis(0)));
+    fn only_a_node_that_requires_tokens_gossips_a_time() {
         assert_eq!(required_since("mailbox-admission=true since=7"), Some(Millis(7)));
         assert_eq!(required_since("mailbox-admission=false RELAY_AUTH_SECRET=0a0b0c"), None);
     }

@@ -16,18 +16,15 @@ use crate::postgres::database::Database;
 use crate::support::admin::{printed, run};
 use crate::support::application::{Application, update};
 use crate::support::backends::{apply, is_store_shared, on_both_backends};
-use crate::support::cluster::{kill, live_nodes_are};
+use crate::support::cluster::kill;
 use crate::support::federation::{federation_settings, is_federated};
 use crate::support::mailbox::{device_message, proof, proof_by, proven_id, with};
 use crate::support::metrics::{metric, metric_is};
 use crate::support::p2p::{P2P, relay};
 use crate::support::peer::TestPeer;
 use crate::support::regions::{Regions, is_bound};
-use crate::support::release::released;
 use crate::support::vault::key;
-use crate::support::{
-    Process, RestartableNode, Socket, TestMailbox, TestNode, TestVault, VAULT, free_address, id, on_disk, until_async,
-};
+use crate::support::{Socket, TestMailbox, TestNode, TestVault, VAULT, id, on_disk, until_async};
 
 const ALICE: u8 = 1;
 const BOB: u8 = 2;
@@ -158,33 +155,6 @@ async fn a_database_that_is_away_is_named() {
     database.goes_away();
     metric_is(there.public, "waystation_postgres_up", |up| up == 0.0).await;
     Shown::at(here.node().admin, &[&proven_id(BOB)]).await.lacks(&url);
-}
-
-#[apply(on_both_backends)]
-#[ignore = "needs the last release"]
-#[tokio::test(flavor = "multi_thread")]
-async fn a_node_and_a_region_of_the_last_release_are_named_as_not_having_answered() {
-    let ([here, there], admin) = ([(); 2].map(|()| free_address().to_string()), free_address());
-    let (to_eu, to_us) = (format!("http://{here}"), format!("http://{there}"));
-    let region = RestartableNode::cluster_of(1, &[]).remove(0);
-    let us =
-        Process::start_binary(&released(), &[region.settings(), federation_settings("us", &there, &to_eu)].concat())
-            .await;
-    let eu = TestNode::start(&federation_settings("eu", &here, &to_us)).await;
-    is_federated(&eu, 1).await;
-    TestMailbox::plain(us.public, &id('a')).await.store("m", &id('b'), b"x").await;
-    Shown::at(eu.node().admin, &[&id('b')]).await.lacks(&to_us);
-
-    let nodes = RestartableNode::cluster_of(2, &[]);
-    let (older, newer) =
-        tokio::join!(async { Process::start_binary(&released(), &nodes[0].settings()).await }, async {
-            nodes[1].start_with(&[("RELAY_ADMIN_ADDR", &admin.to_string())]).await
-        });
-    live_nodes_are(vec![older.public, newer.public], 2).await;
-    TestMailbox::plain(older.public, &id('a')).await.store("m", &id('b'), b"x").await;
-    let shown = Shown::at(admin, &[&id('b')]).await;
-    shown.says("sessions", "unknown").says("waiting", if is_store_shared() { "1 blob " } else { "unknown" });
-    assert!(shown.missing.contains("node-0"), "{shown:?}");
 }
 
 #[apply(on_both_backends)]

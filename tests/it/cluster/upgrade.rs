@@ -62,10 +62,10 @@ async fn three_nodes_are_rolled_to_this_version_and_back_under_load_and_lose_not
 #[tokio::test]
 async fn a_node_that_meets_one_that_is_too_old_exits_before_it_serves_and_says_what_to_do() {
     let old = TestNode::named("old", "outdated", "", &[]).await;
-    old.node().membership.announce_version("0.4.0").await;
+    old.node().membership.announce_version("0.5.0").await;
     let seed = old.gossip().to_string();
     let mut new = Process::launch_with_log(&[("RELAY_CLUSTER_ID", "outdated"), ("RELAY_CLUSTER_SEEDS", &seed)]);
-    let reason = new.logged("cannot join the cluster of node old: it runs 0.4.0").await;
-    assert!(reason.contains("upgrade to 0.5.0 first, or stop all nodes"), "{reason}");
+    let reason = new.logged("cannot join the cluster of node old: it runs 0.5.0").await;
+    assert!(reason.contains("upgrade to 0.6.0 first, or stop all nodes"), "{reason}");
     assert_eq!((new.line().await, new.ended().await.code()), (None, Some(64)));
 }

@@ -136,10 +136,10 @@ async fn a_registration_refused_because_of_a_cluster_is_counted_for_that_cluster
 #[tokio::test]
 async fn a_region_that_is_too_old_is_refused_and_told_what_to_do() {
     let node = patient_node("", &[]).await;
-    let hello = Some(Hello { version: "0.4.0".to_owned(), ..hello_of("remote") });
+    let hello = Some(Hello { version: "0.5.0".to_owned(), ..hello_of("remote") });
     let refusal = FakeClient::connect(&node).await.link_with(Batch { hello, frames: Vec::new() }).await.err().unwrap();
     let text = refusal.message();
-    assert!(text.contains("it runs 0.4.0") && text.contains("upgrade to 0.5.0 first"), "{text}");
+    assert!(text.contains("it runs 0.5.0") && text.contains("upgrade to 0.6.0 first"), "{text}");
 }
 
 fn refused(sent: &Deliver) -> Refused {

@@ -115,13 +115,13 @@ async fn a_node_that_is_down_is_not_taken_for_an_empty_mailbox() {
     assert_eq!(received.stdout, b"near\n");
 }
 
-/// Starts a proxy through which the node lacks the feature `catch_up`, and returns its address.
+/// Starts a proxy through which the node lacks the feature `to_keys`, and returns its address.
 async fn outdated(node: SocketAddr) -> SocketAddr {
     fn hide_feature(message: Message) -> Message {
         let Message::Binary(frame) = &message else { return message };
         let mut header: Value = serde_json::from_slice(&frame[4..]).unwrap_or_default();
         let Some(features) = header.pointer_mut("/payload/features") else { return message };
-        features.as_array_mut().unwrap().retain(|feature| feature != "catch_up");
+        features.as_array_mut().unwrap().retain(|feature| feature != "to_keys");
         Message::binary(prefixed(&header.to_string()))
     }
 
@@ -145,7 +145,7 @@ async fn an_outdated_node_is_passed_over_and_is_not_waited_for() {
     shell.set("WAYSTATION_URL", &format!("ws://{old}"));
     for command in ["send $BOB", "send --attach - $BOB", "receive", "receive --follow"] {
         let line = format!("echo text | waystation {command} --key bob.key --retry-for 1h");
-        shell.fails(&line, 1, "upgrade it to 0.5.0 or later (outdated_node)").await;
+        shell.fails(&line, 1, "upgrade it to 0.6.0 or later (outdated_node)").await;
     }
     shell.set("WAYSTATION_URL", &format!("ws://{old},ws://{}", node.public));
     shell.send_to_bob("text").await;

@@ -8,9 +8,6 @@ use waystation::observe::metrics::EdgeMetrics;
 
 use crate::admission::{SECRET, token};
 use crate::support::metrics::count;
-use crate::support::process::OWN_SEED;
-use crate::support::process::Process;
-use crate::support::release::released;
 use crate::support::{ELSEWHERE, LONG_TIMEOUT, Socket, TestAgent, TestNode, TestVault, get, http, until, within};
 
 /// A vault that registers `name` on `path` without a key.
@@ -348,21 +345,6 @@ async fn the_agents_of_a_vault_share_its_rate_on_all_nodes_and_its_node_counts_t
     let (mut other_vault, mut other_agent, _) = paired(nodes[0].public, nodes[1].public, "w").await;
     other_agent.send(&message).await;
     assert_eq!(other_vault.next().await["payload"], 1);
-}
-
-#[tokio::test]
-#[ignore = "needs the last release"]
-async fn an_agent_at_a_node_of_the_last_release_is_told_of_the_rate_limit() {
-    let new = Process::start(&[("RELAY_VAULT_RATE_LIMIT", "1"), OWN_SEED]).await;
-    let old = Process::start_binary(&released(), &[("RELAY_CLUSTER_SEEDS", &new.gossip.to_string())]).await;
-    let (mut vault, mut agent, session) = paired(new.public, old.public, "v").await;
-    for number in [1, 2] {
-        agent.send(&json!({"type": "message", "payload": number})).await;
-    }
-    assert_eq!(vault.next().await["payload"], 1);
-    expect_error(&mut agent, "RELAY_RATE_LIMITED").await;
-    vault.send(&json!({"type": "message", "session_id": session, "payload": 3})).await;
-    assert_eq!(agent.next().await["payload"], 3);
 }
 
 #[tokio::test]

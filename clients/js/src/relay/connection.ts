@@ -41,6 +41,8 @@ interface Request {
 export class Connection {
   /** Is empty until the handshake is done. */
   offer: Offer = {};
+  /** Names the store that takes this connection's blobs. It is the same at all nodes that write to one store. */
+  store = "";
   /** Whether a part of a file has passed, in either direction. */
   hasProgressed = false;
   /** Whether the connection carries attachments, so that a quick answer says nothing about the next request. */
@@ -82,11 +84,6 @@ export class Connection {
 
   get hasEnded(): boolean {
     return this.#phase === "ended";
-  }
-
-  /** Names the store that takes this connection's blobs. If the node does not, its URL is all that is known. */
-  get store(): string {
-    return this.offer.storeId ?? this.url;
   }
 
   /** Stores blobs with these ids. Resolves with their answers, of which the last are missing if the connection ends. */
@@ -221,6 +218,7 @@ export class Connection {
     if (frame.isOutdated) return this.end(new WaystationError("outdated_node", this.url));
     this.#phase = "backlog";
     this.offer = frame.offer;
+    this.store = frame.storeId;
     clearTimeout(this.#timer);
     this.watchdog.answered();
     this.#watch(Math.min(HEARTBEAT_MS, this.watchdog.baseMs, frame.limits.idleTimeoutMs / 3));

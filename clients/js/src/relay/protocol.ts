@@ -6,8 +6,8 @@ import { count, members, text } from "../json.js";
 import type { RefusedSender } from "../types.js";
 
 export const FEATURES = ["answers", "raw"];
-/** The newest feature that the library relies on. Every node has it since 0.5.0, and then also has all the others. */
-const REQUIRED_FEATURE = "catch_up";
+/** The newest feature that the library relies on. Every node has it since 0.6.0, and then also has all the others. */
+const REQUIRED_FEATURE = "to_keys";
 export const LONGEST_RETRY_AFTER_MS = 300_000;
 const TEMPORARY = ["node_full", "unavailable", "rate_limited", "mailbox_full", "sender_share"];
 
@@ -29,8 +29,6 @@ export interface Limits {
 /** The optional parts of a node's handshake. */
 export interface Offer {
   serverTimeMs?: number;
-  /** Is the same at all nodes that write to one store. Nodes of 0.5.0 do not name theirs. */
-  storeId?: string;
   /** Whether a token has admitted the connection. Only then does the node take a new one. */
   takesTokens?: boolean;
   /** The size of the largest attachment. */
@@ -66,7 +64,7 @@ export type Incoming =
   | Answer
   | Delivery
   | Part
-  | { type: "handshake"; isOutdated: boolean; limits: Limits; offer: Offer }
+  | { type: "handshake"; isOutdated: boolean; storeId: string; limits: Limits; offer: Offer }
   | { type: "challenge"; challenge: string }
   | { type: "caughtUp"; complete: boolean; reason: string }
   | { type: "close"; code: number; reason: string }
@@ -126,10 +124,10 @@ function parseHandshake(payload: Record<string, unknown>): Incoming {
   return {
     type: "handshake",
     isOutdated: !offered.includes(REQUIRED_FEATURE),
+    storeId: text(payload.store_id),
     limits: parseLimits(members(payload.limits)),
     offer: {
       serverTimeMs: count(payload.server_time_ms),
-      storeId: text(payload.store_id) || undefined,
       takesTokens: offered.includes("token"),
       attachmentBytes: count(members(payload.limits).attachment_bytes),
       hasPush: offered.includes("push"),

@@ -5,7 +5,7 @@ import { WebSocketServer } from "ws";
 import { decodeFrame } from "../../dist/frame.js";
 import { encodeRequest } from "../../dist/relay/protocol.js";
 
-export const WELCOME = { type: "HandshakeAck", features: ["answers", "raw", "catch_up"] };
+export const WELCOME = { type: "HandshakeAck", features: ["answers", "raw", "to_keys"], store_id: "scripted" };
 
 export async function startScripted(t, onFrame) {
   const server = new WebSocketServer({ host: "127.0.0.1", port: 0 }).on("connection", (socket) => {

@@ -178,7 +178,7 @@ impl Job {
         if std::mem::replace(&mut self.connection, connection) == connection {
             return Ok(());
         }
-        let store = self.stores.number(terms.store_id.as_deref(), dialer.node()).map_err(Error::Broken)?;
+        let store = self.stores.number(&terms.store_id).map_err(Error::Broken)?;
         if self.upload.move_to(store) {
             dialer.options.observer.warn(STARTS_OVER);
         }

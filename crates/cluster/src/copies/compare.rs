@@ -17,7 +17,6 @@ use crate::links::pending_requests;
 use crate::proto::{CompareRows, RowsCompared, frame::Body, reply};
 use crate::purges::PURGES;
 use crate::replicated_records::{Reach, SharedKind};
-use waystation_domain::previous_release::KNOWS_PURGES;
 use waystation_store::{Record, RecordKind, StoreError};
 
 /// Minimum time between two comparisons over one link.
@@ -96,7 +95,7 @@ impl Copies {
         let prefix = known.into_iter().chain([PURGES.into()]).find(|prefix| page.after.starts_with(prefix));
         let Some(prefix) = prefix.filter(|_| page.fingerprints.len() <= PAGE) else {
             // A later release may copy more kinds of rows. Reporting the page as equal keeps it from sending them.
-            let equal = RowsCompared { is_equal: true, knows_purges: KNOWS_PURGES, ..RowsCompared::default() };
+            let equal = RowsCompared { is_equal: true, ..RowsCompared::default() };
             return Ok(reply::Body::RowsCompared(equal));
         };
         let compared = self.rows.answer(&prefix, &page, |_| true).await?;

@@ -15,7 +15,7 @@ use waystation_observe::log_limiter::LogLimiter;
 use waystation_observe::metrics::{Metrics, count};
 use waystation_observe::problems::Kind;
 use waystation_runtime::simulator::Datagrams;
-use waystation_wire::gossip::{MAX_DATAGRAM_BYTES, Reassembler, Rejected, SealError, Sealer};
+use waystation_wire::gossip::{Reassembler, Rejected, SealError, Sealer, UNFRAGMENTED_BYTES};
 
 /// Most messages that wait for the library: those of about two seconds of quick gossip, and at most 8 MiB.
 const MAX_WAITING_MESSAGES: usize = 128;
@@ -56,7 +56,7 @@ impl Port {
         let warnings = Mutex::new(LogLimiter::once_a_minute());
         let sealed = Arc::new(Sealed { socket, sealer, partition, vacated: Mutex::default(), metrics, warnings });
         let (library, messages) = mpsc::channel(MAX_WAITING_MESSAGES);
-        let buffer = vec![0; MAX_DATAGRAM_BYTES + 1];
+        let buffer = vec![0; UNFRAGMENTED_BYTES];
         (Self { sealed: sealed.clone(), reassembler: Reassembler::default(), library, buffer }, sealed, messages)
     }
 
@@ -222,7 +222,9 @@ mod tests {
 
         let payload = vec![7; 10_000];
         sealed.send(from, &payload).await.unwrap();
-        let (mut reassembler, mut buffer, now) = (Reassembler::default(), vec![0; MAX_DATAGRAM_BYTES], Instant::now());
+        let mut reassembler = Reassembler::default();
+        let mut buffer = vec![0; 2 * UNFRAGMENTED_BYTES];
+        let now = Instant::now();
         let whole = loop {
             let (length, _) = other.recv_from(&mut buffer).await.unwrap();
             assert!(length <= UNFRAGMENTED_BYTES);

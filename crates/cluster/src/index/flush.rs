@@ -77,7 +77,6 @@ impl Index {
         let next_at = Instant::now() + PACE * nodes.len() as u32;
         let request = IndexUpdate { topics: Topics::ON_EVERY_NODE.0.into(), ..IndexUpdate::default() };
         let answers: Vec<_> = self.inner.links.ask_runs(nodes, &Body::IndexUpdate(request), TIMEOUT).collect().await;
-        // Earlier releases take the request for a barrier, and name no topics.
         let flushed = answers.into_iter().filter_map(|(node, answer)| match answer {
             Ok(reply::Body::Done(done)) => Some((node, Topics(done.count as u16))),
             _ => None,

@@ -21,12 +21,11 @@ use super::seeds::Seeds;
 use super::view_updater::ViewUpdater;
 use super::{DEAD_MEMORY, Membership, Shared, address, address_change};
 use crate::gossip::SealedTransport;
-use crate::node_info::{LEFT, NodeInfo, PROBLEMS, STORES, flag, with_port};
+use crate::node_info::{LEFT, NodeInfo, PROBLEMS, STORES, with_port};
 use crate::partition::Partition;
 use crate::view::{Member, View};
 use waystation_config::ClusterConfig;
 use waystation_domain::ids::{ClusterId, NodeRun, StoreId};
-use waystation_domain::previous_release::GOSSIP_FLAGS;
 use waystation_observe::metrics::Metrics;
 use waystation_runtime::supervisor::Supervisor;
 use waystation_runtime::{bind_error, simulator};
@@ -144,8 +143,7 @@ impl Membership {
             }
             let (transport, port) = SealedTransport::new(socket, sealer, partition, metrics.clone());
             // Gossip sends keys in order, so these have arrived by the time that the node is in a view.
-            let first =
-                GOSSIP_FLAGS.map(|key| (key, flag(true))).into_iter().chain([(PROBLEMS, NO_PROBLEMS), (STORES, "")]);
+            let first = [(PROBLEMS, NO_PROBLEMS), (STORES, "")].into_iter();
             let on_probation = info.to_pairs().into_iter().filter(|(key, _)| key != LEFT);
             let pairs = first.map(|(key, value)| (key.into(), value.into())).chain(on_probation).collect();
             let handle = chitchat::spawn_chitchat(chitchat_config(id, &me, bound, gossip), pairs, &transport)

@@ -265,14 +265,14 @@ async fn start_as(version: &str, node: &'static str) -> Node {
 
 #[tokio::test]
 async fn a_node_that_is_too_old_stops_those_that_join_and_is_only_reported_by_the_others() {
-    let (a, old) = (start(plan("a", &[])).await, start_as("0.4.0", "old").await);
+    let (a, old) = (start(plan("a", &[])).await, start_as("0.5.0", "old").await);
     old.membership.shared.gossip_with(a.membership.gossip_address());
     a.counts("problem", |metrics| metrics.problems.has(Kind::NodeIncompatible)).await;
     assert!(a.membership.view().others().next().is_none());
 
     let b = start(plan("b", &[&old])).await;
     let refusal = b.membership.wait_for_nodes(TIMEOUT).await.unwrap_err().to_string();
-    assert!(refusal.contains("node old: it runs 0.4.0") && refusal.contains("upgrade to 0.5.0 first"), "{refusal}");
+    assert!(refusal.contains("node old: it runs 0.5.0") && refusal.contains("upgrade to 0.6.0 first"), "{refusal}");
 
     // Gossip remembers the old run for long after the node has been upgraded.
     old.kill();

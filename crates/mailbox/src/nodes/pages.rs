@@ -13,7 +13,6 @@ use crate::span::{self, Timer};
 use waystation_cluster::proto::{MailMove, PullPage, PullRequest};
 use waystation_domain::ids::StoreId;
 use waystation_domain::mailbox::MailboxKey;
-use waystation_domain::previous_release::ORDERS_RECEIPTS;
 use waystation_observe::work::Work;
 use waystation_platform::time;
 use waystation_runtime::budget::Direction;
@@ -61,7 +60,6 @@ impl Nodes {
             more: page.more,
             now_ms: time::now().0,
             moved_to,
-            orders_receipts: ORDERS_RECEIPTS,
         }))
     }
 
@@ -75,7 +73,7 @@ impl Nodes {
             stores.extend(entries.iter().filter_map(|entry| Target::decode(&entry.destination)?.store().cloned()));
         }
         let live = stores.into_iter().filter(|store| self.node_of(store).is_some());
-        Ok(live.map(|store| MailMove { store: store.to_string(), ..MailMove::default() }).collect())
+        Ok(live.map(|store| MailMove { store: store.to_string() }).collect())
     }
 
     async fn read_page(&self, mailbox: MailboxKey, request: &PullRequest) -> Result<Page, StoreError> {

@@ -16,7 +16,6 @@ use waystation_cluster::index::Topic;
 use waystation_cluster::proto::{MailInterest, MailNotice, frame::Body};
 use waystation_domain::ids::NodeRun;
 use waystation_domain::mailbox::MailboxKey;
-use waystation_domain::previous_release::INTEREST_ONCE;
 use waystation_wire::vauchi::payload::Status;
 
 impl Nodes {
@@ -84,7 +83,7 @@ impl Nodes {
     /// Tells other nodes with sessions of a mailbox that this node has one too. If the report is lost, the next resync
     /// repeats it.
     pub(super) fn report_session(&self, to: Vec<NodeRun>, mailbox: &MailboxKey) {
-        let report = MailInterest { once: INTEREST_ONCE, asks: true, ..MailInterest::default() };
+        let report = MailInterest { asks: true, ..MailInterest::default() };
         self.announce_to(to.into_iter().map(Remote::Node), mailbox, report);
     }
 

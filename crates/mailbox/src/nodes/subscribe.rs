@@ -16,7 +16,6 @@ use waystation_cluster::links::{AskError, LinkRefused};
 use waystation_cluster::proto::{Bound, MailInterest, frame::Body};
 use waystation_domain::ids::NodeRun;
 use waystation_domain::mailbox::MailboxKey;
-use waystation_domain::previous_release::{INTEREST_ONCE, TAKES_BLOBS};
 use waystation_domain::principal::Principal;
 
 /// Maximum number of mailboxes in one frame.
@@ -30,7 +29,7 @@ impl Nodes {
     /// lock of the [registry](crate::session::Registry).
     pub fn subscribe(&self, mailbox: &MailboxKey) {
         self.context.cluster.index.insert(Topic::Subscriptions, (*mailbox).into());
-        let interest = MailInterest { asks: true, fresh: true, takes_blobs: TAKES_BLOBS, ..MailInterest::default() };
+        let interest = MailInterest { asks: true, fresh: true, ..MailInterest::default() };
         self.announce_to_federation(mailbox, interest);
     }
 
@@ -62,7 +61,7 @@ impl Nodes {
             let shared = view.other_stores_of(&[]).map(|member| member.run.clone());
             let shared: Vec<_> = shared.filter(|run| !nodes.contains(run)).collect();
             nodes.extend(shared);
-            let interest = MailInterest { once: INTEREST_ONCE, fresh, ..MailInterest::default() };
+            let interest = MailInterest { fresh, ..MailInterest::default() };
             this.announce_to(nodes.into_iter().map(Remote::Node), &mailbox, interest);
             // Another node of this store may have written a blob before the subscription was listed.
             if view.siblings().next().is_some() {
@@ -116,7 +115,7 @@ impl Nodes {
     /// callers too, and only looks them up.
     pub async fn send_subscriptions(&self, to: &Remote) -> Result<(), LinkRefused> {
         // This is a request and not a notification, because a node that is still starting drops frames.
-        let anew = MailInterest { anew: true, takes_blobs: TAKES_BLOBS, ..MailInterest::default() };
+        let anew = MailInterest { anew: true, ..MailInterest::default() };
         confirmed(self.ask(to, Body::MailInterest(anew)).await)?;
         let mut sent = 0;
         for shard in 0..SHARDS {
@@ -128,10 +127,7 @@ impl Nodes {
                 sent += mailboxes.len();
                 mailboxes.chunks(FRAME_MAILBOXES).try_for_each(|mailboxes| {
                     let mailboxes = convert::mailboxes(mailboxes);
-                    self.send(
-                        to,
-                        Body::MailInterest(MailInterest { mailboxes, once: INTEREST_ONCE, ..MailInterest::default() }),
-                    )
+                    self.send(to, Body::MailInterest(MailInterest { mailboxes, ..MailInterest::default() }))
                 })
             })?;
             if sent >= UNCONFIRMED {

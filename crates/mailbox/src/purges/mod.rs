@@ -12,7 +12,7 @@
 //! | `records` | the durable records of purges |
 //! | `erase` | purges that also remove a user's records |
 //! | `send` | sends new and repeated purges to other nodes and clusters |
-//! | `resend`, `older` | exchanges purges with the stores that may have missed some |
+//! | `resend` | exchanges purges with the stores that may have missed some |
 //! | `recent` | the purges of the last few seconds |
 //! | `steps` | corrects the times of purges after this node's clock has jumped |
 

@@ -34,7 +34,6 @@ use waystation_cluster::view::View;
 use waystation_domain::clock::Millis;
 use waystation_domain::ids::{NodeRun, StoreId};
 use waystation_domain::mailbox::{MailboxKey, MessageKey};
-use waystation_domain::previous_release::CONVERTS_PURGES;
 use waystation_store::{MAX_MESSAGES, StoreError};
 
 /// Maximum number of requests from other nodes that use the disk at a time; more are refused as busy.
@@ -255,7 +254,7 @@ impl Server {
 
     async fn answer_purge(&self, purge: MailPurge) -> Result<reply::Body, StoreError> {
         if Subject::of(&purge).is_none() {
-            return Ok(reply::Body::Done(Done { count: self.purges.time_for(&purge).await?.0, yes: CONVERTS_PURGES }));
+            return Ok(reply::Body::Done(Done { count: self.purges.time_for(&purge).await?.0, yes: false }));
         }
         let purged = self.purges.apply(&purge).await?;
         let answer = Done { count: purged.deleted, yes: purge.released && !purged.is_safe };

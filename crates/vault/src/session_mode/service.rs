@@ -171,10 +171,6 @@ impl SessionMode {
             Located::Absent | Located::Lost(_) => return Ok(()),
             Located::Unreachable => return Err(Refusal::Unavailable),
         };
-        // Release 0.5.0 would never reply, and so keep out the vault itself.
-        if cluster.nodes().others().any(|member| member.run == node && member.info.version.starts_with("0.5.")) {
-            return Ok(());
-        }
         match cluster.links.ask(&node, Body::SessionProbe(probe.clone()), RIVAL_INTERVAL).await {
             Ok(reply::Body::Done(Done { yes: false, .. })) => Ok(()),
             Ok(reply::Body::Done(_)) => Err(Refusal::InUse),

@@ -58,9 +58,9 @@ pub enum Reply {
 pub struct Terms {
     #[serde(skip)]
     features: Vec<String>,
-    /// Identifies the store that takes this connection's blobs. A node of 0.5.0 does not name it.
+    /// Identifies the store that takes this connection's blobs.
     #[serde(skip)]
-    pub store_id: Option<String>,
+    pub store_id: String,
     /// The time by the node's clock, in milliseconds since 1970.
     #[serde(skip)]
     pub server_time_ms: Option<u64>,
@@ -123,7 +123,8 @@ struct Envelope {
 enum Payload {
     HandshakeAck {
         features: Vec<String>,
-        store_id: Option<String>,
+        #[serde(default)]
+        store_id: String,
         server_time_ms: Option<u64>,
         limits: Option<Terms>,
     },
