@@ -1,5 +1,8 @@
 //! Looks up the names that the operator has configured, and remembers their addresses, so that a name server that fails
 //! does not cut this process off from servers that it knows (RFC 8767).
+//!
+//! No error is taken to mean that a name is gone. glibc reports the error of the last source in `nsswitch.conf`, so with
+//! Red Hat's `files dns myhostname`, a name server that is down reads like one that denies the name.
 
 use std::collections::HashMap;
 use std::io;
@@ -16,15 +19,22 @@ use super::resolver::literal;
 /// How long the name server may take before the last addresses of a name are used (RFC 8767, section 5).
 const PATIENCE: Duration = Duration::from_millis(1800);
 
+/// How long look-ups may fail in a row before the last addresses are forgotten. RFC 8767 suggests one to three days.
+const MAX_STALE: Duration = Duration::from_hours(24);
+
+/// Most of the time between two failed look-ups that counts towards [`MAX_STALE`]. A name is looked up only for a new
+/// connection, so two short outages may be weeks apart with no look-up between them.
+const MAX_GAP: Duration = Duration::from_hours(1);
+
 /// Most names that are remembered. A configuration has far fewer.
 const MAX_NAMES: usize = 1024;
 
 static NAMES: LazyLock<Names> = LazyLock::new(Names::default);
 
-/// The addresses of `host:port`. They are the last known ones while the name server fails or is silent.
+/// The addresses of `host:port`. They are the last known ones while the look-up fails or gets no answer.
 ///
 /// # Errors
-/// If the name does not exist, or the name server fails and has never resolved it.
+/// If the look-up fails, and has either never succeeded or kept failing for a day.
 pub async fn look_up(authority: &str) -> io::Result<Vec<SocketAddr>> {
     let (host, port) = split(authority).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "no host:port"))?;
     match literal(host) {
@@ -54,13 +64,6 @@ pub(super) fn with_port(mut addresses: Vec<SocketAddr>, port: u16) -> Vec<Socket
     addresses
 }
 
-/// Whether the name server has said that the name has no address. The standard library passes on only the text of
-/// `EAI_NONAME` and `EAI_NODATA`, which glibc, musl and macOS word differently.
-fn is_denial(error: &io::Error) -> bool {
-    let text = error.to_string();
-    ["not known", "No address", "does not resolve", "no usable address"].iter().any(|words| text.contains(words))
-}
-
 #[derive(Default)]
 struct Names(Mutex<HashMap<String, Name>>);
 
@@ -71,6 +74,8 @@ struct Name {
     answer: watch::Receiver<Option<io::Result<Vec<SocketAddr>>>>,
     /// The addresses that were known when it began.
     before: Vec<SocketAddr>,
+    /// How long the look-ups before it had been failing.
+    failing_for: Duration,
 }
 
 impl Name {
@@ -81,8 +86,16 @@ impl Name {
     fn addresses(&self) -> Vec<SocketAddr> {
         match &*self.answer.borrow() {
             Some(Ok(found)) => found.clone(),
-            Some(Err(error)) if is_denial(error) => Vec::new(),
+            _ if self.failing_for >= MAX_STALE => Vec::new(),
             _ => self.before.clone(),
+        }
+    }
+
+    /// How long look-ups have been failing by now, given that this one is over.
+    fn failing_until_now(&self) -> Duration {
+        match &*self.answer.borrow() {
+            Some(Ok(_)) => Duration::ZERO,
+            _ => self.failing_for + self.asked.elapsed().min(MAX_GAP),
         }
     }
 }
@@ -94,7 +107,8 @@ impl Names {
         ask: impl FnOnce(&str) -> io::Result<Vec<SocketAddr>> + Send + 'static,
     ) -> io::Result<Vec<SocketAddr>> {
         let mut name = self.begin(host, ask);
-        let (deadline, is_new) = (name.asked + PATIENCE, name.before.is_empty());
+        let deadline = name.asked + PATIENCE;
+        let is_new = name.before.is_empty();
         let answered = async { drop(name.answer.wait_for(Option::is_some).await) };
         if is_new {
             answered.await;
@@ -113,15 +127,17 @@ impl Names {
     /// Begins a look-up, or joins the one that is pending. A silent name server thus blocks one thread for each name.
     fn begin(&self, host: &str, ask: impl FnOnce(&str) -> io::Result<Vec<SocketAddr>> + Send + 'static) -> Name {
         let mut names = self.0.lock();
-        let before = match names.get(host) {
-            Some(name) if name.is_pending() => return name.clone(),
-            name => name.map(Name::addresses).unwrap_or_default(),
-        };
+        let previous = names.get(host);
+        if let Some(pending) = previous.filter(|name| name.is_pending()) {
+            return pending.clone();
+        }
+        let before = previous.map(Name::addresses).unwrap_or_default();
+        let failing_for = previous.map(Name::failing_until_now).unwrap_or_default();
         if names.len() >= MAX_NAMES {
             names.clear();
         }
         let (sender, answer) = watch::channel(None);
-        let name = Name { asked: Instant::now(), answer, before };
+        let name = Name { asked: Instant::now(), answer, before, failing_for };
         let host = host.to_owned();
         names.insert(host.clone(), name.clone());
         // A disk that hangs can hold all of Tokio's threads. Without a thread, the name keeps its last addresses.
@@ -145,21 +161,44 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn addresses_outlast_a_name_server_that_fails_and_not_one_that_denies_the_name() {
+    async fn addresses_outlast_a_failed_look_up_whatever_its_error_says() {
         let names = Names::default();
-        let (fails, denies) = ("Temporary failure in name resolution", "Name or service not known");
+        let fails = "Temporary failure in name resolution";
+        let denies = "Name or service not known";
         for (answer, expected) in [
             (Err(fails), Err(fails)),
             (Ok(1), Ok(1)),
             (Err(fails), Ok(1)),
             (Err(fails), Ok(1)),
             (Ok(2), Ok(2)),
-            (Err(denies), Err(denies)),
-            (Err(fails), Err(fails)),
+            (Err(denies), Ok(2)),
+            (Err(fails), Ok(2)),
         ] {
             let found = names.look_up("db", move |_| answer.map(at).map_err(io::Error::other)).await;
             assert_eq!(found.map_err(|error| error.to_string()), expected.map(at).map_err(str::to_owned));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn addresses_are_forgotten_after_a_day_of_failures_and_not_after_two_distant_ones() {
+        let names = Names::default();
+        let fail_after = async |pause| {
+            tokio::time::advance(pause).await;
+            let mut name = names.begin("db", |_| Err(io::Error::other("Name or service not known")));
+            name.answer.wait_for(Option::is_some).await.unwrap();
+            names.last_known("db")
+        };
+        names.look_up("db", |_| Ok(at(1))).await.unwrap();
+        for _ in 0..2 {
+            assert_eq!(fail_after(MAX_STALE * 7).await, at(1));
+        }
+        for _ in 2..24 {
+            assert_eq!(fail_after(Duration::from_hours(1)).await, at(1));
+        }
+        assert_eq!(fail_after(Duration::from_hours(1)).await, []);
+
+        names.look_up("db", |_| Ok(at(2))).await.unwrap();
+        assert_eq!(fail_after(Duration::ZERO).await, at(2));
     }
 
     #[tokio::test(start_paused = true)]
