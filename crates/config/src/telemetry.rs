@@ -32,6 +32,10 @@ const RESOURCE_ATTRIBUTES: &str = "OTEL_RESOURCE_ATTRIBUTES";
 /// The path for traces below the URL of a collector that is called over HTTP.
 const TRACES_PATH: &str = "/v1/traces";
 
+/// The default ports of a collector, by the specification of OTLP.
+const GRPC_PORT: u16 = 4317;
+const HTTP_PORT: u16 = 4318;
+
 /// Settings of the export of traces.
 #[derive(Debug, Clone, PartialEq)]
 pub struct TraceConfig {
@@ -60,10 +64,12 @@ pub enum OtlpProtocol {
 
 impl TraceConfig {
     pub(super) fn read(values: &Values, telemetry: &Telemetry<'_>) -> Result<Self, ConfigError> {
-        let protocol = telemetry.protocol();
+        let url = values.optional(&OTLP_ENDPOINT, parse::url)?;
+        let protocol =
+            telemetry.protocol().or_else(|| url.as_ref().map(implied_protocol)).unwrap_or(OtlpProtocol::Grpc);
         let origins = values.origins();
         let is_by = |setting: &Setting, name| origins.get(setting.name).is_some_and(|origin| origin.name == name);
-        let endpoint = match values.optional(&OTLP_ENDPOINT, parse::url)? {
+        let endpoint = match url {
             // The endpoint variable for traces has the full URL; all others have the collector's base URL.
             Some(url) if protocol == OtlpProtocol::Http && !is_by(&OTLP_ENDPOINT, TRACES_ENDPOINT) => below(&url),
             Some(url) => Some(url),
@@ -85,10 +91,20 @@ impl TraceConfig {
     }
 }
 
-/// The URL for traces at the collector with base URL `url`.
+/// The transport for which a URL was evidently meant. gRPC has no use for a path, and each transport has its own port.
+fn implied_protocol(url: &Uri) -> OtlpProtocol {
+    match url.port_u16() {
+        Some(GRPC_PORT) => OtlpProtocol::Grpc,
+        Some(HTTP_PORT) => OtlpProtocol::Http,
+        _ if url.path() == "/" => OtlpProtocol::Grpc,
+        _ => OtlpProtocol::Http,
+    }
+}
+
+/// The URL for traces at the collector with base URL `url`, which may have the path for traces already.
 fn below(url: &Uri) -> Option<Uri> {
     let mut parts = url.clone().into_parts();
-    let path = format!("{}{TRACES_PATH}", url.path().trim_end_matches('/'));
+    let path = format!("{}{TRACES_PATH}", url.path().trim_end_matches('/').trim_end_matches(TRACES_PATH));
     parts.path_and_query = Some(PathAndQuery::try_from(path).ok()?);
     Uri::from_parts(parts).ok()
 }
@@ -205,11 +221,13 @@ impl<'a> Telemetry<'a> {
         Some(format!("{scheme}{text}"))
     }
 
-    fn protocol(&self) -> OtlpProtocol {
-        match self.of_exporter("PROTOCOL").map(str::to_ascii_lowercase).as_deref() {
+    /// The transport that a variable asks for, if any does.
+    fn protocol(&self) -> Option<OtlpProtocol> {
+        match self.of_exporter("PROTOCOL")?.to_ascii_lowercase().as_str() {
             // Collectors accept both encodings at the same URL.
-            Some("http/protobuf" | "http/json") => OtlpProtocol::Http,
-            _ => OtlpProtocol::Grpc,
+            "http/protobuf" | "http/json" => Some(OtlpProtocol::Http),
+            "grpc" => Some(OtlpProtocol::Grpc),
+            _ => None,
         }
     }
 
@@ -316,6 +334,25 @@ mod tests {
         }
         let error = Config::from_pairs([(ENDPOINT, "no collector")]).unwrap_err().to_string();
         assert!(error.contains(ENDPOINT), "{error}");
+    }
+
+    #[test]
+    fn the_url_chooses_the_protocol_unless_a_variable_does() {
+        use OtlpProtocol::{Grpc, Http};
+        for (name, url, protocol, called) in [
+            (TRACES_ENDPOINT, "https://hosted/otlp/v1/traces", Http, "https://hosted/otlp/v1/traces"),
+            (TRACES_ENDPOINT, "https://hosted/spans", Http, "https://hosted/spans"),
+            (ENDPOINT, "https://hosted/otlp", Http, "https://hosted/otlp/v1/traces"),
+            ("RELAY_OTLP_ENDPOINT", "https://hosted/otlp/v1/traces", Http, "https://hosted/otlp/v1/traces"),
+            ("RELAY_OTLP_ENDPOINT", "http://collector:4318", Http, "http://collector:4318/v1/traces"),
+            (TRACES_ENDPOINT, "http://collector:4317/v1/traces", Grpc, "http://collector:4317/v1/traces"),
+            (ENDPOINT, "https://hosted", Grpc, "https://hosted/"),
+        ] {
+            assert_eq!(config(&[(name, url)]).trace.protocol, protocol, "{url}");
+            assert_eq!(endpoint(&[(name, url)]).as_deref(), Some(called));
+        }
+        let asked = config(&[(ENDPOINT, "https://hosted/otlp"), ("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc")]);
+        assert_eq!(asked.trace.protocol, Grpc);
     }
 
     #[test]
