@@ -12,7 +12,7 @@ use bytes::Bytes;
 use http::{StatusCode, Uri};
 use parking_lot::{Mutex, MutexGuard};
 use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, PKCS_ECDSA_P256_SHA256, PublicKeyData,
+    BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, PKCS_ECDSA_P384_SHA384, PublicKeyData,
     SerialNumber, SignatureAlgorithm, date_time_ymd,
 };
 use serde_json::{Value, json};
@@ -229,6 +229,6 @@ impl PublicKeyData for PublicKey {
     }
 
     fn algorithm(&self) -> &'static SignatureAlgorithm {
-        &PKCS_ECDSA_P256_SHA256
+        &PKCS_ECDSA_P384_SHA384
     }
 }

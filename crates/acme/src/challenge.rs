@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use rcgen::{CertificateParams, CustomExtension, KeyPair, PKCS_ECDSA_P256_SHA256};
+use rcgen::{CertificateParams, CustomExtension, KeyPair};
 use rustls::ServerConfig;
 use rustls_pki_types::PrivateKeyDer;
 use sha2::{Digest, Sha256};
@@ -65,7 +65,7 @@ impl Challenges {
         let mut params = CertificateParams::new([answer.name]).ok()?;
         params.custom_extensions =
             vec![CustomExtension::new_acme_identifier(&Sha256::digest(answer.key_authorization))];
-        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).ok()?;
+        let key = KeyPair::generate().ok()?;
         let certificate = params.self_signed(&key).ok()?;
         server_certificate::unchecked(certificate.into(), PrivateKeyDer::Pkcs8(key.serialize_der().into()), ALPN).ok()
     }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use aws_lc_rs::signature::Ed25519KeyPair;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PKCS_ED25519, date_time_ymd,
+    KeyPair, KeyUsagePurpose, PKCS_ED25519, date_time_ymd,
 };
 use rustls::client::WebPkiServerVerifier;
 use rustls::crypto::CryptoProvider;
@@ -62,7 +62,7 @@ impl ClusterTls {
     /// [`TlsError`], if the cryptographic libraries fail.
     pub fn new(secret: &ClusterSecret, cluster: &ClusterId, node: &NodeId) -> Result<Self, TlsError> {
         let authority = authority(secret, cluster)?;
-        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+        let key = KeyPair::generate()?;
         let chain = vec![leaf(node)?.signed_by(&key, &authority)?.der().clone()];
         let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.serialize_der()));
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());

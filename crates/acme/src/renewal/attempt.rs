@@ -2,7 +2,7 @@
 //! after a crash, completes the same order.
 
 use instant_acme::{Account, Order, OrderStatus};
-use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
+use rcgen::KeyPair;
 
 use super::{ATTEMPT_TIMEOUT, Renewal, usable};
 use crate::backoff::{self, Prompt};
@@ -131,8 +131,7 @@ impl Renewal {
             }
             placed => placed,
         }?;
-        // Each handshake signs with this key, and larger curves take several times as long.
-        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?.serialize_pem();
+        let key = KeyPair::generate()?.serialize_pem();
         let open = OpenOrder { url: order.url().to_owned(), key, challenge, failures: 0 };
         attempt.order = Some(open.clone());
         self.record(attempt).await?;
