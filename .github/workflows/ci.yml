@@ -59,7 +59,7 @@ jobs:
           persist-credentials: false
           # The upgrade tests build the last release from the history.
           fetch-depth: 0
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
           micromamba-binary-path: ${{ runner.temp }}/bin/micromamba

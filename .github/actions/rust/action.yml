@@ -17,7 +17,7 @@ runs:
         mkdir -p target/debug
     # Every job compiles our crates anew, so their builds, which are large, are not kept. The last path has the
     # build of the last release, which changes only when the version in Cargo.toml does.
-    - uses: actions/cache@v5
+    - uses: actions/cache@v6
       with:
         path: |
           target/debug/build/*
