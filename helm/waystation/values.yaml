@@ -377,10 +377,14 @@ networkPolicy:
   metrics: []
   # -- NetworkPolicy peers that may reach the admin port; empty: anybody
   admin: []
-  # -- Rules for outgoing traffic. If you set any, only your rules, DNS, the other nodes, the databases and `networkPolicy.https` are allowed
+  # -- Rules for outgoing traffic. If you set any, only your rules and what the other values need are allowed
   egress: []
-  # -- NetworkPolicy peers for push services, OpenID providers and `auth.jwks.url`, if `egress` is restricted; empty: public addresses
+  # -- NetworkPolicy peers for push services, ACME, OpenID providers and `auth.jwks.url`, if `egress` is restricted; empty: public addresses
   https: []
+  # -- NetworkPolicy peers for the regions in `federation.peers`, if `egress` is restricted; empty: any
+  regions: []
+  # -- NetworkPolicy peers for the collector in `RELAY_OTLP_ENDPOINT`, if `egress` is restricted; empty: any
+  traces: []
   # -- NetworkPolicy peers for all databases, if `egress` is restricted; empty: any
   postgres: []
   # -- Port of the databases' pods, or of their poolers. For further ports, add rules to `networkPolicy.egress`

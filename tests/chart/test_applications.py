@@ -73,11 +73,30 @@ def test_new_limits_restart_no_pod():
     assert "RELAY_MAX_STORAGE_BYTES" not in variables(before), "a variable would override the file"
 
 
-def test_nodes_reach_push_services_and_keys():
-    def rules(values: str) -> dict[int, list[dict] | None]:
-        egress = helm.find(render(f"{EGRESS},{values}"), "NetworkPolicy")["spec"]["egress"]
-        return {port["port"]: rule.get("to") for rule in egress for port in rule.get("ports", [])}
+def rules(values: str) -> dict[int, list[dict] | None]:
+    """The destinations that the network policy allows for each port, where None stands for any."""
+    egress = helm.find(render(f"{EGRESS},{values}"), "NetworkPolicy")["spec"]["egress"]
+    return {port["port"]: rule.get("to") for rule in egress for port in rule.get("ports", [])}
 
+
+def test_nodes_reach_the_regions_that_the_values_list():
+    peers = "{wss://us.example,https://ap.example:7402,ws://sa.example/relay/federation,https://[2001:db8::1]:7500}"
+    region = f"region=eu,federation.enabled=true,federation.existingSecret=shared,federation.peers={peers}"
+    region += ",settings.RELAY_FEDERATION_INSECURE=true"
+    assert rules(region) == dict.fromkeys([53, 4317, 443, 7402, 80, 7500])
+    narrowed = rules(f"{region},networkPolicy.regions[0].ipBlock.cidr=192.0.2.0/24")
+    assert narrowed[7402] == [{"ipBlock": {"cidr": "192.0.2.0/24"}}]
+
+
+def test_nodes_reach_their_collector_their_certificate_authority_and_the_other_side_of_a_call():
+    traces = "settings.RELAY_OTLP_ENDPOINT=http://collector.monitoring:4318"
+    assert rules(traces)[4318] is None
+    assert rules(f"{traces},networkPolicy.traces[0].ipBlock.cidr=192.0.2.0/24")[4318]
+    assert "10.0.0.0/8" in rules("tls.domains={relay.example},service.type=LoadBalancer")[443][0]["ipBlock"]["except"]
+    assert "10.0.0.0/8" in rules("turn.enabled=true,hostNetwork=true")[1][0]["ipBlock"]["except"]
+
+
+def test_nodes_reach_push_services_and_keys():
     assert rules(AUTH).keys() == {53, 4317}, "a secret needs no way out"
     assert rules(ISSUER).keys() == {53, 4317}
     assert rules(DISCOVERY).keys() == {53, 4317, 443, 9443}

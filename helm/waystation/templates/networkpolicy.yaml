@@ -63,6 +63,23 @@ spec:
     - ports: {{ toJson $httpsPorts }}
       to: {{- .https | default (include "waystation.publicNetworks" $ | fromYamlArray) | toYaml | nindent 8 }}
     {{- end }}
+    {{- if and $.Values.federation.enabled $.Values.federation.peers }}
+    - ports: {{ include "waystation.portsOfUrls" $.Values.federation.peers }}
+      {{- with .regions }}
+      to: {{- toYaml . | nindent 8 }}
+      {{- end }}
+    {{- end }}
+    {{- with get ($.Values.settings | default dict) "RELAY_OTLP_ENDPOINT" }}
+    - ports: {{ include "waystation.portsOfUrls" (list .) }}
+      {{- with $.Values.networkPolicy.traces }}
+      to: {{- toYaml . | nindent 8 }}
+      {{- end }}
+    {{- end }}
+    {{- if $.Values.turn.enabled }}
+    {{- /* TURN relays to any port of the other side of a call, and by default only to public addresses. */}}
+    - ports: [{port: 1, endPort: 65535, protocol: UDP}]
+      to: {{- include "waystation.publicNetworks" $ | nindent 8 }}
+    {{- end }}
     {{- toYaml .egress | nindent 4 }}
 ---
 # Lets the pod of `helm test` out of a namespace that denies all traffic by default.
@@ -89,10 +106,25 @@ spec:
   {{- end }}
 {{- end -}}
 
-{{- /* The ports of push services and of the servers of public keys, as a JSON list. */ -}}
+{{- define "waystation.portOfUrl" -}}
+{{- $url := urlParse . -}}
+{{- $usual := ternary 443 80 (has $url.scheme (list "https" "wss")) -}}
+{{- regexFind ":[0-9]+$" $url.host | trimPrefix ":" | default $usual -}}
+{{- end -}}
+
+{{- /* The ports of a list of URLs, as a JSON list. */ -}}
+{{- define "waystation.portsOfUrls" -}}
+{{- $ports := list -}}
+{{- range . -}}
+{{- $ports = append $ports (dict "port" (include "waystation.portOfUrl" . | int)) -}}
+{{- end -}}
+{{- uniq $ports | toJson -}}
+{{- end -}}
+
+{{- /* The ports of push services, the certificate authority and the servers of public keys, as a JSON list. */ -}}
 {{- define "waystation.httpsPorts" -}}
 {{- $ports := list -}}
-{{- if .Values.webPush.contact }}{{ $ports = append $ports (dict "port" 443) }}{{ end -}}
+{{- if or .Values.webPush.contact .Values.tls.domains }}{{ $ports = append $ports (dict "port" 443) }}{{ end -}}
 {{- $auth := include "waystation.auth" . | fromYaml -}}
 {{- $urls := list $auth.url -}}
 {{- if $auth.discovery -}}
@@ -102,8 +134,7 @@ spec:
 {{- end -}}
 {{- range $urls -}}
 {{- if hasPrefix "https://" . -}}
-{{- $port := regexFind ":[0-9]+$" (urlParse .).host | trimPrefix ":" | default 443 | int -}}
-{{- $ports = append $ports (dict "port" $port) -}}
+{{- $ports = append $ports (dict "port" (include "waystation.portOfUrl" . | int)) -}}
 {{- end -}}
 {{- end -}}
 {{- uniq $ports | toJson -}}
