@@ -10,6 +10,7 @@ use super::watch::{Change, Entries, watch};
 use waystation_cluster::federation_api::ClusterName;
 use waystation_config::{Kind, PeerUrl};
 use waystation_federation::{AddClusterError, ClusterStatus, Federation, Role};
+use waystation_observe::problems::drained;
 
 /// Most conflicts in a response.
 const MAX_CONFLICTS: usize = 10_000;
@@ -106,7 +107,11 @@ fn message(cluster: ClusterStatus) -> Peer {
         (true, true) => PeerState::Draining,
         (true, false) => PeerState::Up,
     };
-    let problems = cluster.report.iter().flat_map(|report| &report.problems);
+    let problems = cluster.report.iter().flat_map(|report| &report.problems).map(|one| PeerProblem {
+        kind: one.kind.clone(),
+        detail: one.detail.clone(),
+        drained: drained::matches(&one.kind, &one.detail),
+    });
     Peer {
         url: cluster.url,
         state: state.into(),
@@ -124,7 +129,7 @@ fn message(cluster: ClusterStatus) -> Peer {
         added: cluster.added,
         standby_for: if let Role::Standby(first) = &cluster.role { first.to_string() } else { String::new() },
         reports: cluster.report.is_some(),
-        problems: problems.map(|one| PeerProblem { kind: one.kind.clone(), detail: one.detail.clone() }).collect(),
+        problems: problems.collect(),
         problems_left_out: cluster.report.as_ref().map_or(0, |report| report.problems_left_out),
         warnings: cluster.warnings,
     }

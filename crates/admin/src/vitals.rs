@@ -17,7 +17,9 @@ impl Service {
         let offered = waystation_config::Service::ALL.into_iter().filter(is_offered);
         let usage = Usage::own().ok();
         Vitals {
+            // Readiness is read first, so that a drain which begins meanwhile explains it.
             ready: parts.readiness.is_ready(),
+            draining: parts.readiness.is_draining(),
             services: offered.map(|service| service.name().to_owned()).collect(),
             uptime_secs: parts.metrics.uptime_secs(),
             cpu_secs: usage.map(|usage| usage.cpu.as_secs_f64()),

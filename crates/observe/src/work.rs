@@ -101,7 +101,7 @@ kinds_of_work! {
     Reservations = "reservations", "libp2p peers get no reservations", Own, [];
     Registrations = "registrations", "registrations or profiles of libp2p peers are not stored", Own,
         [&[Kind::DiskFailing]];
-    Allocations = "allocations", "TURN clients get no allocations", Own, [];
+    Allocations = "allocations", "TURN clients get no allocations", Own, [&[Kind::TurnUnavailable]];
 }
 
 /// The recent outcomes of each kind of work at one node.

@@ -17,6 +17,10 @@ pub fn describe(error: anyhow::Error, target: &Target) -> anyhow::Error {
         None if status.code() == Code::Unauthenticated && target.token_file.is_none() => {
             Some("asks for the token of its RELAY_ADMIN_TOKEN_FILE, or a named one: give it with --token-file")
         }
+        None if status.code() == Code::Unauthenticated => {
+            let address = shown_url(&target.addr);
+            return anyhow::anyhow!("{address} does not accept the token in --token-file: {}", status.message());
+        }
         None if !status.message().is_empty() => return anyhow::Error::msg(status.message().to_owned()),
         None if status.code() == Code::Unimplemented => {
             Some("does not know this command: the node runs another version, or this is not its admin port")

@@ -24,8 +24,9 @@ pub(super) fn print(ListProblemsResponse { problems, left_out, .. }: &ListProble
     problems.iter().for_each(print_one);
 }
 
-fn print_one(Problem { kind, detail, advice, since_ms, node_ids, .. }: &Problem) {
-    say!("  {}", printable(&format!("{kind} for {}, reported by {}", ago(*since_ms), node_ids.join(", "))));
+fn print_one(Problem { kind, detail, advice, since_ms, node_ids, drained, .. }: &Problem) {
+    let cause = if *drained { " (drained)" } else { "" };
+    say!("  {}", printable(&format!("{kind}{cause} for {}, reported by {}", ago(*since_ms), node_ids.join(", "))));
     say!("    {}", printable(detail));
     say!("    {}", printable(advice));
 }

@@ -12,11 +12,13 @@
 //! | `stand_in` | makes a node that cannot serve not ready, while another can |
 //! | `losses` | lists lost nodes and lost data, and dismisses them |
 //! | `ledger`, `ledger_file` | the rules by which they are found; their file |
+//! | `last_nodes` | tells whether a drain is why this node is alone, or why a database has no node |
 //! | `stamp` | tells a store from another one under the same node id |
 //! | `arrivals` | tells whether a restored store lacks blobs that had moved to it |
 
 pub mod admission;
 mod arrivals;
+mod last_nodes;
 mod ledger;
 mod ledger_file;
 mod limits;
@@ -57,6 +59,7 @@ impl ProblemReport {
     pub async fn run(mut self, mut admission: AdmissionCheck) {
         let mut writability = Writability::default();
         let mut limits = limits::LimitCheck::default();
+        let mut last_others = last_nodes::LastOthers::default();
         let problems = &self.metrics.problems;
         let mut reported = Vec::new();
         self.metrics.node.set_problems(&reported);
@@ -66,7 +69,7 @@ impl ProblemReport {
                 self.announce(is_unwritable).await;
             }
             let alone = "no node answers at the seeds, so this one serves alone";
-            problems.set(Kind::NodeAlone, "", self.membership.misses_its_seeds().then_some(alone));
+            problems.set(Kind::NodeAlone, "", last_others.are_missed(&self.membership).then_some(alone));
             self.federation.iter().for_each(Federation::report_problems);
             admission.check(&self.membership, problems).await;
             limits.check(&self.metrics, now);

@@ -66,7 +66,8 @@ pub async fn start(
         let [derived, _] = secondary.turn_keys(&config.cluster.cluster_id)?;
         started.accept_secondary(Secret::new(hex::encode(derived).as_bytes()));
     }
-    supervisor.spawn_until_stopped("TURN public address", addresses.follow(started.clone()));
+    let following = addresses.follow(started.clone(), public::is_set_up(turn), metrics.clone());
+    supervisor.spawn_until_stopped("TURN public address", following);
     log_start(config, server, &started);
     let credentials = credentials::of_own_server(config, secret, &started);
     Ok((Some(started), Some(credentials)))

@@ -3,11 +3,14 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::sync::Arc;
 use std::time::Duration;
 
 use waystation_cluster::membership::Resolver;
 use waystation_config::{TurnConfig, TurnServerConfig};
 use waystation_domain::address::AddressKey;
+use waystation_observe::metrics::Metrics;
+use waystation_observe::problems::Kind;
 use waystation_turn::{Family, PeerFilter, TurnServer};
 
 /// An address of each family, IPv4 first.
@@ -102,10 +105,17 @@ impl PublicAddresses {
         self.check()
     }
 
-    /// Moves the server whenever there are other addresses than those that were found last.
-    pub async fn follow(mut self, server: TurnServer) {
+    /// Moves the server whenever there are other addresses than those that were found last. Lacking one is a problem if
+    /// the operator has given a name for it, or if TURN [`is_set_up`].
+    pub async fn follow(mut self, server: TurnServer, is_set_up: bool, metrics: Arc<Metrics>) {
+        let cause = match &self.name {
+            Some(name) => Some(format!("the name {name} in RELAY_TURN_PUBLIC_IP has no usable address")),
+            None => is_set_up.then(|| "this machine has no public address".to_owned()),
+        };
+        let detail = cause.map(|cause| format!("TURN refuses all allocations, because {cause}"));
         let mut old = self.current();
         for number in (1..=CHECKS_PER_LOOKUP).cycle() {
+            metrics.problems.set(Kind::TurnUnavailable, "", detail.as_ref().filter(|_| old == [None, None]));
             tokio::time::sleep(CHECK_INTERVAL).await;
             let new = if number == CHECKS_PER_LOOKUP { self.find().await } else { self.check() };
             if new == old {
@@ -183,8 +193,6 @@ impl PublicAddresses {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use parking_lot::Mutex;
 
     use super::*;

@@ -62,6 +62,8 @@ pub struct AbsentRun {
     pub run: NodeRun,
     /// Whether it has announced that it leaves.
     pub has_left: bool,
+    /// Whether that was at the end of a drain. A node that fails leaves too, but without one.
+    pub has_drained: bool,
     /// Whether it had blobs by its last report. That of a node that has died may be some seconds older than its death.
     pub has_blobs: bool,
 }
@@ -142,7 +144,13 @@ impl Membership {
         let roster = self.shared.roster.borrow();
         let described = roster.absent.iter().filter_map(|(id, absence)| {
             let run = NodeRun { node: id.node_id.parse().ok()?, generation: Generation(id.generation_id) };
-            Some(AbsentRun { run, has_left: *absence == Absence::Left, has_blobs: *roster.had_blobs.get(id)? })
+            let has_blobs = *roster.had_blobs.get(id)?;
+            Some(AbsentRun {
+                run,
+                has_left: *absence == Absence::Left,
+                has_drained: roster.drained.contains(id),
+                has_blobs,
+            })
         });
         described.collect()
     }

@@ -117,7 +117,7 @@ kinds! {
     DataDamaged = "data_damaged", AT_ONCE,
         "Check the node's disk, and make sure that no cleanup job truncates or deletes files in its data directory. \
          Then restore its backup, or accept the loss with `waystation admin dismiss NODE`, where NODE is its id.";
-    /// A node has died, or has left with blobs. The subject is its id.
+    /// A node has died, or was [drained](super::drained) with blobs. The subject is its id.
     NodeLost = "node_lost", LASTING,
         "Start it again with its data directory, or restore its backup. If it is gone for good, run `waystation \
          admin dismiss NODE` with its id.";
@@ -147,6 +147,10 @@ kinds! {
     PeerIdsDiffer = "peer_ids_differ", LASTING.with_warning(),
         "Give all nodes the same RELAY_P2P_KEY, or give each node its own address in RELAY_P2P_EXTERNAL_ADDRS and \
          RELAY_TLS_PUBLIC_ADDR. If you do not use libp2p, set RELAY_P2P_ENABLED=false.";
+    /// The operator has set up TURN, and the server has no public address.
+    TurnUnavailable = "turn_unavailable", AT_ONCE,
+        "Set RELAY_TURN_PUBLIC_IP to the address at which peers reach the node, or to a name that resolves to it. If \
+         another program serves TURN, set RELAY_TURN_EXTERNAL=true. See docs/turn.md.";
     /// There is no link to a federated cluster. The subject is its URL.
     FederationDown = "federation_down", LASTING,
         "Check that the other cluster is running, that the URL reaches its RELAY_FEDERATION_ADDR or its client port, \

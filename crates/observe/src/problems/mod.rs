@@ -3,6 +3,7 @@
 //! Code that knows of a cause raises a problem, and clears it when the cause has gone. `kinds` has the table of all
 //! kinds with their advice. `node/problems/` passes the list on to the metric, the log and the other nodes.
 
+pub mod drained;
 mod kinds;
 
 use std::collections::BTreeMap;

@@ -141,11 +141,13 @@ struct Entry {
     since: Millis,
     /// See [`Statement::last_arrival`].
     last_arrival: u64,
+    /// Whether the run has ended with a drain.
+    has_drained: bool,
 }
 
 impl Entry {
     fn new(state: State, since: Millis) -> Self {
-        Self { store: UNKNOWN_STORE, state, since, last_arrival: 0 }
+        Self { store: UNKNOWN_STORE, state, since, last_arrival: 0, has_drained: false }
     }
 
     /// Moves to `state` if that is a later one, and notes the time if the entry has none yet.
@@ -176,7 +178,7 @@ impl Ledger {
 
     /// Updates the entries from gossip about the live runs and the absent ones.
     pub fn observe(&mut self, live: &Live, absent: &[AbsentRun], now: Millis) {
-        for AbsentRun { run, has_left, has_blobs } in absent {
+        for AbsentRun { run, has_left, has_drained, has_blobs } in absent {
             let key = Key { node: run.node.clone(), topic: Topic::Run, at: run.generation.0 };
             let state = match (has_blobs, has_left) {
                 (true, _) => State::HeldBlobs,
@@ -186,7 +188,7 @@ impl Ledger {
             // Gossip remembers a run for an hour, even after a later run has continued it. The entry that was dropped
             // then must not come back.
             if self.entries.contains_key(&key) || !live.contains_key(&run.node) {
-                self.merge(key, Entry::new(state, now));
+                self.merge(key, Entry { has_drained: *has_drained, ..Entry::new(state, now) });
             }
         }
         for (node, run) in live {
@@ -195,7 +197,7 @@ impl Ledger {
                 let key = Key { node: node.clone(), topic: Topic::Run, at: run.run };
                 let state = if is_evacuated { State::Empty } else { State::Open };
                 let last_arrival = self.entries.get(&key).map_or(0, |entry| entry.last_arrival).max(last_arrival);
-                self.entries.insert(key, Entry { store, state, since: Millis(0), last_arrival });
+                self.entries.insert(key, Entry { store, state, since: Millis(0), last_arrival, has_drained: false });
             }
         }
     }
@@ -362,15 +364,26 @@ impl Ledger {
 
     /// The absent nodes whose last run is dismissed.
     pub fn dismissed_nodes(&self, live: &Live) -> BTreeSet<NodeId> {
+        self.absent_nodes(live, |last_run| last_run.state == State::Dismissed)
+    }
+
+    /// The absent nodes whose last run has ended with a drain.
+    pub fn drained_nodes(&self, live: &Live) -> BTreeSet<NodeId> {
+        self.absent_nodes(live, |last_run| last_run.has_drained)
+    }
+
+    /// The absent nodes whose last run `is_wanted`.
+    fn absent_nodes(&self, live: &Live, is_wanted: fn(&Entry) -> bool) -> BTreeSet<NodeId> {
         let runs = self.entries.iter().filter(|(key, _)| key.topic == Topic::Run && !live.contains_key(&key.node));
-        let last_runs: BTreeMap<_, _> = runs.map(|(key, entry)| (&key.node, entry.state)).collect();
-        last_runs.into_iter().filter(|(_, state)| *state == State::Dismissed).map(|(node, _)| node.clone()).collect()
+        let last_runs: BTreeMap<_, _> = runs.map(|(key, entry)| (&key.node, entry)).collect();
+        last_runs.into_iter().filter(|(_, entry)| is_wanted(entry)).map(|(node, _)| node.clone()).collect()
     }
 
     fn merge(&mut self, key: Key, other: Entry) {
         let entry = self.entries.entry(key).or_insert(other);
         entry.store = entry.store.max(other.store);
         entry.last_arrival = entry.last_arrival.max(other.last_arrival);
+        entry.has_drained |= other.has_drained;
         entry.advance(other.state, other.since);
     }
 

@@ -53,7 +53,7 @@ impl Observer {
     fn misses(&mut self, run: u64, has_left: bool, has_blobs: bool) {
         self.live.clear();
         let run = NodeRun { node: node(), generation: Generation(run) };
-        self.ledger.observe(&self.live, &[AbsentRun { run, has_left, has_blobs }], NOW);
+        self.ledger.observe(&self.live, &[AbsentRun { run, has_left, has_drained: has_left, has_blobs }], NOW);
         self.ledger.judge(&self.live, NOW);
     }
 
@@ -211,6 +211,28 @@ fn a_node_with_blobs_is_missed_until_they_have_expired_and_one_without_for_an_ho
         observer.ledger.judge(&Live::new(), NOW.plus(3 * DAY));
         assert!(observer.ledger.entries.is_empty());
     }
+}
+
+#[test]
+fn a_drain_is_remembered_by_a_node_that_was_down_and_says_nothing_of_the_next_run() {
+    let mut observer = Observer::of(&[empty(FIRST)]);
+    let mut down = observer.clone();
+    observer.misses(FIRST, true, true);
+    down.returns_to(&observer);
+    down.returns_to(&Observer::of(&[]));
+    assert_eq!(down.ledger.drained_nodes(&down.live), [node()].into());
+    assert_eq!(down.ledger.nodes_with_data(&down.live, NOW), [node()].into());
+    down.misses(20, false, true);
+    assert!(down.ledger.drained_nodes(&down.live).is_empty());
+}
+
+#[test]
+fn the_word_for_a_drain_comes_last_and_outlasts_gossip_without_it() {
+    let text = "heading\nc run 1 1 blobs 1 drained\nd run 1 1 blobs 1 7 drained\n";
+    let mut ledger = Ledger::new(DAY);
+    ledger.merge_text(text, NOW);
+    ledger.merge_text(&text.replace(" drained", ""), NOW);
+    assert_eq!(ledger.to_file("heading"), text);
 }
 
 #[test]

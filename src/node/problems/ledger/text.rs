@@ -1,8 +1,8 @@
 //! The ledger as text, in gossip and on disk: a heading, and a line for each entry.
 //!
 //! In gossip, the heading is the node's statement in JSON. The line of an entry has these words: node, topic,
-//! generation or time, store, state, the time of that state, and the last arrival if there was one. Readers skip
-//! unknown lines and extra words, so later releases may add both.
+//! generation or time, store, state, the time of that state, the last arrival if there was one, and `drained` if the
+//! run has ended with a drain. Readers skip unknown lines and extra words, so later releases may add both.
 
 use super::{Entry, Key, Ledger, Live, State, Statement, StoreReport, Topic, has_expired, is_live};
 use waystation_domain::clock::Millis;
@@ -10,6 +10,8 @@ use waystation_domain::clock::Millis;
 /// The most bytes that a node gossips, enough for about fifty entries. A joining node receives this much from every
 /// other node.
 const MAX_GOSSIP_BYTES: usize = 4096;
+
+const DRAINED: &str = "drained";
 
 const TOPICS: [(Topic, &str); 3] = [(Topic::Run, "run"), (Topic::Damage, "damage"), (Topic::Moves, "moves")];
 
@@ -68,9 +70,10 @@ impl Ledger {
     }
 }
 
-fn line(Key { node, topic, at }: &Key, Entry { store, state, since, last_arrival }: &Entry) -> String {
+fn line(Key { node, topic, at }: &Key, Entry { store, state, since, last_arrival, has_drained }: &Entry) -> String {
     let arrival = if *last_arrival > 0 { format!(" {last_arrival}") } else { String::new() };
-    format!("{node} {} {at} {store} {} {}{arrival}\n", word(&TOPICS, topic), word(&STATES, state), since.0)
+    let drained = if *has_drained { format!(" {DRAINED}") } else { String::new() };
+    format!("{node} {} {at} {store} {} {}{arrival}{drained}\n", word(&TOPICS, topic), word(&STATES, state), since.0)
 }
 
 fn read(line: &str) -> Option<(Key, Entry)> {
@@ -85,6 +88,7 @@ fn read(line: &str) -> Option<(Key, Entry)> {
             state: named(&STATES, state)?,
             since: Millis(since.parse().ok()?),
             last_arrival,
+            has_drained: more.contains(&DRAINED),
         },
     ))
 }
