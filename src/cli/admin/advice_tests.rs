@@ -5,7 +5,7 @@ use clap::Parser;
 
 use super::args::{Call, ClustersCommand};
 use crate::cli::args::{Arguments, Command};
-use waystation_observe::problems::Kind;
+use waystation_observe::problems::{Kind, drained};
 
 /// The placeholder that advice uses for the admin port of the affected node.
 const ADDRESS: &str = "ADDRESS";
@@ -48,6 +48,7 @@ fn the_advice_for_every_problem_is_safe_to_type_at_any_node() {
     for kind in Kind::ALL {
         assert_eq!(dangers(kind.advice()), [""; 0], "{}", kind.name());
     }
+    assert_eq!(dangers(drained::ADVICE), [""; 0]);
 }
 
 #[test]

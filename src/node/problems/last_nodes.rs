@@ -21,7 +21,7 @@ impl LastOthers {
             return false;
         }
         let drained = membership.drained_nodes();
-        let have_drained = !self.0.is_empty() && self.0.iter().all(|node| drained.contains(node));
+        let have_drained = !drained.is_empty() && self.0.iter().all(|node| drained.contains(node));
         !have_drained && membership.misses_its_seeds()
     }
 }

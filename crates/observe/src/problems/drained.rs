@@ -12,8 +12,8 @@ use super::Kind;
 const MARK: &str = "drained, and its blobs wait until";
 
 /// Replaces the advice of the kind.
-pub const ADVICE: &str = "Start it again when you are ready. To remove it for good, start it and evacuate it first. See \
-                          docs/administration.md.";
+pub const ADVICE: &str = "Start it again when you are ready. To remove it for good, start it and evacuate it, or \
+                          give up its blobs with `waystation admin dismiss NODE`, where NODE is its id.";
 
 /// The detail for a node with a store of its own.
 pub fn of_node(node: impl Display) -> String {
