@@ -21,6 +21,7 @@ NEMESIS_LOAD ?= protocol
 NEMESIS_SEED ?= 1
 NEMESIS_SECONDS ?= 60
 NEMESIS_FAULTS ?= all
+STOPS ?= 100
 DISASTER_SEEDS ?= 1 2 3 4 5 6 7 8 9 10
 BENCH ?= broker
 BENCH_SECONDS ?= 300
@@ -171,7 +172,7 @@ release-test: ## test the release steps against a local registry (needs root)
 	tests/release/run.sh
 
 ##@ Long tests and benchmarks
-.PHONY: simulate nemesis disasters soak crowd overload fill upgrade client-upgrade image-test fuzz performance users-bench bench client-bench attachment-bench
+.PHONY: simulate nemesis stops disasters soak crowd overload fill upgrade client-upgrade image-test fuzz performance users-bench bench client-bench attachment-bench
 
 simulate: compilers ## search clusters in simulated time for faults, or replay SEED (see crates/simulation/README.md)
 	cargo run --profile simulation -p waystation-simulation --example simulate -- \
@@ -180,6 +181,12 @@ simulate: compilers ## search clusters in simulated time for faults, or replay S
 nemesis: ## test a cluster under partitions and crashes (see tests/nemesis/README.md)
 	$(PYTHON) tests.nemesis --setup $(NEMESIS_SETUP) --load $(NEMESIS_LOAD) \
 		--seed $(NEMESIS_SEED) --seconds $(NEMESIS_SECONDS) --faults $(NEMESIS_FAULTS) $(NEMESIS_OPTIONS)
+
+stops: stops-cluster stops-federation ## test that orderly stops fail no request of a busy vault (STOPS)
+
+stops-%:
+	$(PYTHON) tests.nemesis --setup $* --load vaults --seed $(NEMESIS_SEED) --faults drain --count $(STOPS) --rate 4 \
+		$(if $(filter federation%,$*),--regions 2,--nodes 3) $(NEMESIS_OPTIONS)
 
 disasters: $(addprefix disaster-,$(DISASTER_SEEDS)) ## test five regions as they are rebuilt and restored (DISASTER_SEEDS)
 

@@ -17,8 +17,10 @@ def judge(run):
     ownership = regions if run.is_federation else names
     protocol = (mailboxes, erasures, ownership, requests, nodes, outages)
     areas = (library, library_members, nodes) if run.uses_library else protocol
+    areas = (requests, nodes) if run.has_busy_vaults else areas
+    essential = ("request", "asked") if run.has_busy_vaults else ESSENTIAL
     findings = [finding for area in areas for finding in area.check(run)]
-    if not run.uses_library and min(len(run.of[kind]) for kind in ESSENTIAL) < ENOUGH:
+    if not run.uses_library and min(len(run.of[kind]) for kind in essential) < ENOUGH:
         findings.append(Finding("the run did too little to mean anything", _counts(run)))
     groups = defaultdict(list)
     for finding in findings:
@@ -39,14 +41,18 @@ def report(events, tolerated=(), examples=2):
             violations.append(f"{title} ({len(findings)})")
         for finding in findings[:-1][: examples - 1] + findings[-1:]:
             print("   ", finding.text)
-    print(f"{library.summary(run)}\n{library_members.summary(run)}" if run.uses_library else _counts(run))
-    if not run.uses_library:
-        print(requests.summary(run))
-    if run.is_federation and not run.uses_library:
-        print(*erasures.summary(run), regions.summary(run), sep="\n")
-    if run.has_two_databases and not run.uses_library:
-        print(outages.summary(run))
+    print(*_summaries(run), sep="\n")
     return violations
+
+
+def _summaries(run: Run) -> list[str]:
+    if run.uses_library:
+        return [library.summary(run), library_members.summary(run)]
+    if run.has_busy_vaults:
+        return [requests.busy_summary(run)]
+    lines = [_counts(run), requests.summary(run)]
+    lines += [*erasures.summary(run), regions.summary(run)] if run.is_federation else []
+    return lines + ([outages.summary(run)] if run.has_two_databases else [])
 
 
 def verdict(violations):

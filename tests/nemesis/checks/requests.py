@@ -1,8 +1,10 @@
-"""Every request has one outcome, a vault that is connected answers it, and none is asked twice to sign or write."""
+"""Every request has one outcome, a vault that is connected answers it, and none is asked twice to sign or write. An
+orderly stop fails no request."""
 
 from collections import Counter
+from typing import Any
 
-from tests.nemesis.checks.run import Finding
+from tests.nemesis.checks.run import Finding, Run
 from tests.nemesis.history import group_by
 
 # A vault counts as connected during a request if its session outlasts the outcome by this much.
@@ -11,6 +13,9 @@ REPEATABLE = ("read", "budget")
 TWICE = "vault asked twice to sign or write"
 RETRY_ELSEWHERE = "retry reached a vault at another node"
 RETRY_ABROAD = "retry reached a vault in another region"
+UNKNOWN = "RELAY_OUTCOME_UNKNOWN"
+UNKNOWN_IN_ORDER = "outcome unknown although nothing had failed"
+FAILED_IN_ORDER = "request failed although nothing had failed"
 
 
 def check(run):
@@ -25,7 +30,9 @@ def check(run):
         if more:
             text = f"{_where(request)}: {[one['said'].split()[0] for one in (outcome, *more)]}"
             yield run.finding("two outcomes of one request", request["t"], more[-1]["t"], text)
-        if outcome["said"].startswith("RELAY_"):
+        if finding := _needless_failure(run, request, outcome):
+            yield finding
+        elif outcome["said"].startswith("RELAY_"):
             yield from _check_error(run, request, outcome, sessions[request["name"]])
         else:
             yield from _check_response(run, request, outcome)
@@ -40,13 +47,35 @@ def summary(run):
     for first, *repeats in group_by("id", run.of["asked"]).values():
         kind = first["deduplicates"], first["action"] in REPEATABLE
         counts.update({(*kind, "all"): 1, (*kind, "again"): bool(repeats)})
-    unknown = sum(outcome["said"] == "RELAY_OUTCOME_UNKNOWN" for outcome in run.of["outcome"])
+    unknown = sum(outcome["said"] == UNKNOWN for outcome in run.of["outcome"])
     parts = [
         f"vaults that {verb} got {counts[flag, False, 'again']} of {counts[flag, False, 'all']} signs and writes again,"
         f" and {counts[flag, True, 'again']} of {counts[flag, True, 'all']} reads"
         for flag, verb in ((True, "deduplicate"), (False, "do not"))
     ]
     return "; ".join([*parts, f"{len(run.of['retry'])} retries, {unknown} unknown outcomes"])
+
+
+def busy_summary(run: Run) -> str:
+    """Says how the requests of the load `vaults` have ended."""
+    failed = sum(outcome["said"].startswith("RELAY_") for outcome in run.of["outcome"]) + len(run.of["unanswered"])
+    asked = [events for events in group_by("id", run.of["asked"]).values() if events[0]["action"] not in REPEATABLE]
+    return (
+        f"{len(run.faults)} faults; {failed} of {len(run.of['request'])} requests failed, and {len(run.of['cut'])} lost"
+        f" their socket; vaults got {sum(len(events) > 1 for events in asked)} of {len(asked)} signs and writes again"
+    )
+
+
+def _needless_failure(run: Run, request: dict[str, Any], outcome: dict[str, Any]) -> Finding | None:
+    """A vault that travels may close its socket on a request. Only the busy vaults always return in time."""
+    said = outcome["said"]
+    is_needless = (said == UNKNOWN and not request.get("travels")) or (run.has_busy_vaults and said.startswith("RELAY_"))
+    if not is_needless or not run.was_orderly(request["t"], outcome["t"]):
+        return None
+    nodes = [event["node"] for event in run.of["asked"] if event["id"] == request["id"]]
+    fate = f"the vault got it at {nodes}" if nodes else "the vault never got it"
+    text = f"t={outcome['t']:.1f} {_where(request)}: {said}, {fate}: {request['id']}"
+    return Finding(UNKNOWN_IN_ORDER if said == UNKNOWN else FAILED_IN_ORDER, text)
 
 
 def _check_repeats(run):

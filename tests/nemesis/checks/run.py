@@ -8,6 +8,7 @@ from tests.nemesis.history import group_by
 from tests.nemesis.timing import settle_seconds
 
 PLANNED = {"join", "leave", "grow"}
+ORDERLY = PLANNED | {"drain"}
 DISASTERS = {"rebuild", "restore"}
 
 
@@ -57,6 +58,7 @@ class Run:
         self.is_federation = self.setup == "federation"
         self.has_two_databases = self.setup == "two-postgres"
         self.uses_library = bool(self.of["library"])
+        self.has_busy_vaults = bool(self.of["busy-vaults"])
         self.settle = settle_seconds(self.setup)
         self.cluster_of = {event["node"]: event["cluster"] for event in self.of["node"]}
         self.database_of = {event["node"]: event.get("database") for event in self.of["node"]}
@@ -86,6 +88,10 @@ class Run:
         """The faults in effect in this time, or up to `aftermath` seconds before it. That is `settle` by default."""
         aftermath = self.settle if aftermath is None else aftermath
         return [fault for fault in self.faults if fault.began <= till and since <= fault.over + aftermath]
+
+    def was_orderly(self, since: float, till: float) -> bool:
+        """Whether nothing has failed in this time or shortly before. Nodes may have joined, drained or left."""
+        return all(fault.name in ORDERLY for fault in self.faults_between(since, till))
 
     def had_outage(self, at: float) -> bool:
         """Whether a store may have been out of reach at this time."""

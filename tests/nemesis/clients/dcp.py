@@ -1,4 +1,4 @@
-"""The two clients of DCP: vaults, and the agents that ask them."""
+"""The two clients of DCP on WebSockets: vaults, and the agents that ask them."""
 
 import base64
 import json
@@ -6,6 +6,7 @@ import os
 import time
 import uuid
 
+from tests.nemesis.clients.keys import Key
 from tests.nemesis.clients.websocket import TEXT, WebSocket
 
 ACCEPTED = "ack"
@@ -20,6 +21,32 @@ def _timestamp(seconds_ahead=0):
 
 def _base64(data):
     return base64.b64encode(data).decode()
+
+
+def proof(name: str, key: Key) -> dict[str, object]:
+    """The members of a registration, which also prove a vault's key in a call by HTTP."""
+    nonce = os.urandom(32)
+    timestamp = _timestamp()
+    public = _base64(key.public)
+    signature = _base64(key.sign(name.encode() + timestamp.encode() + nonce))
+    signed = {"vault_id": name, "timestamp": timestamp, "nonce": _base64(nonce), "signature": signature}
+    return signed | {"public_key": public, "signing_public_key": public}
+
+
+def new_request(vault: str, lifetime: float, action: str) -> dict[str, str]:
+    """The envelope of a request that expires after so many seconds."""
+    content = {"action_type": action, "encrypted_payload": _base64(b"hello"), "expires_at": _timestamp(lifetime)}
+    return {"version": "1", "vault_id": vault, "request_id": "req_" + uuid.uuid4().hex, **content}
+
+
+def response(request: str, text: str) -> dict[str, str]:
+    """Answers the request of this id with `text` and the id."""
+    body = _base64(f"{text} {request}".encode())
+    return {"version": "1", "request_id": request, "timestamp": _timestamp(), "encrypted_payload": body}
+
+
+def text_of(answer: dict[str, str]) -> str:
+    return base64.b64decode(answer["encrypted_payload"]).decode()
 
 
 class _DcpClient(WebSocket):
@@ -39,11 +66,7 @@ class Vault(_DcpClient):
     def __init__(self, node, name, key, seconds=15, deduplicates=False):
         super().__init__(node, "/ws", min(seconds, 5))
         self.name, self.deduplicates = name, deduplicates
-        nonce, timestamp, public = os.urandom(32), _timestamp(), _base64(key.public)
-        signature = _base64(key.sign(name.encode() + timestamp.encode() + nonce))
-        proof = {"timestamp": timestamp, "nonce": _base64(nonce), "signature": signature}
-        proof |= {"deduplicates": True} if deduplicates else {}
-        self._write("register", vault_id=name, public_key=public, signing_public_key=public, **proof)
+        self._write("register", **proof(name, key), **({"deduplicates": True} if deduplicates else {}))
         self.answer = next((payload.get("code", kind) for kind, payload in self._frames(seconds)), None)
 
     def heartbeat(self):
@@ -58,9 +81,7 @@ class Vault(_DcpClient):
                 yield payload
 
     def respond(self, request, text):
-        """Answers the request of this id with `text` and the id."""
-        body = _base64(f"{text} {request}".encode())
-        self._write("response", version="1", request_id=request, timestamp=_timestamp(), encrypted_payload=body)
+        self._write("response", **response(request, text))
 
     def serve(self, text, seconds, last=None):
         """Answers each request at once. Returns early once it has answered the request whose id is `last`."""
@@ -77,10 +98,8 @@ class Agent(_DcpClient):
 
     def ask(self, vault, lifetime, action="read"):
         """Sends a request that expires after so many seconds, and returns its id. `last` is its envelope."""
-        request = "req_" + uuid.uuid4().hex
-        content = {"action_type": action, "encrypted_payload": _base64(b"hello"), "expires_at": _timestamp(lifetime)}
-        self.submit({"version": "1", "vault_id": vault, "request_id": request, **content})
-        return request
+        self.submit(new_request(vault, lifetime, action))
+        return self.last["request_id"]
 
     def submit(self, envelope):
         self.last = envelope
@@ -90,6 +109,6 @@ class Agent(_DcpClient):
         """Yields the id of each request that ends within this time, with the vault's text or the code of the error."""
         for kind, payload in self._frames(seconds):
             if kind == "response":
-                yield payload["request_id"], base64.b64decode(payload["encrypted_payload"]).decode()
+                yield payload["request_id"], text_of(payload)
             elif kind == "error":
                 yield payload.get("request_id"), payload["code"]

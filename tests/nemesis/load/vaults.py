@@ -172,7 +172,8 @@ class VaultLoad:
             (name, _), opened = rng.choice(self._serving), self._history.now()
             request = agent.ask(name, lifetime, rng.choice(ACTIONS))
             pending.add(request)
-            self._history.note("request", id=request, name=name, node=agent.node.name, opened=opened)
+            where = {"name": name, "node": agent.node.name, "travels": name in self._travellers}
+            self._history.note("request", id=request, opened=opened, **where)
             self._record_outcomes(agent, pending, rng.uniform(0, 4 * AGENTS / self._rate))
             # At the same node, a retry would take the first socket's place. And it may overtake a vault that travels.
             other = self._testbed.pick(rng)

@@ -66,6 +66,12 @@ def inflict(testbed, names, seed, seconds, overlap=False, every_fault=False):
     _run_lanes(testbed, turns, numbers, share, set(names) if every_fault else set())
 
 
+def inflict_in_a_row(testbed: Testbed, names: list[str], seed: int, count: int) -> None:
+    """Runs so many faults, each as short as it can be."""
+    turns = ((name, 0, min(pause, 1), rng) for name, _, pause, rng in _turns(names, seed))
+    _run_lane(testbed, itertools.islice(turns, count), lambda: math.inf, itertools.count())
+
+
 def _run_lanes(
     testbed: Testbed, lanes: list[Iterator[Turn]], numbers: Iterator[int], seconds: float, required: set[str]
 ) -> None:
@@ -97,8 +103,8 @@ def _turns(names, seed):
 
 def _run_lane(testbed, turns, seconds_left, numbers):
     history = testbed.history
-    while seconds_left() > 0:
-        name, length, pause, rng = next(turns)
+    while seconds_left() > 0 and (turn := next(turns, None)):
+        name, length, pause, rng = turn
         modules = ((OUTAGES, outages), (CUTS, network_faults), (DISASTERS, disasters))
         fault = getattr(next((module for names, module in modules if name in names), node_faults), name)
         with _recorded(history, name, next(numbers)), fault(testbed, rng) as description:
