@@ -42,13 +42,13 @@ mod drain;
 mod error;
 mod evacuation;
 mod federation;
-mod former_records;
 mod greeting;
 mod identity;
 mod last_database;
 mod live_settings;
 mod load;
 mod memory;
+mod merge;
 mod move_in;
 mod noise_key;
 mod open_files;
@@ -61,6 +61,7 @@ mod record_sweep;
 mod reload;
 mod replaced_relays;
 mod required_tokens;
+mod restore;
 mod scale_down;
 mod serving;
 mod settings;
@@ -160,8 +161,8 @@ pub struct Node {
     move_in: Option<Arc<MoveIn>>,
     /// The database of the last run, if the node now starts on its disk.
     left_database: Option<last_database::LeftDatabase>,
-    /// The records from before a restore, if they have yet to be merged.
-    former_records: Option<former_records::FormerRecords>,
+    /// What is left to do of a restore.
+    restore: Option<restore::Restore>,
     /// Whether clients need tokens, or whether the node must stop if its cluster asks for them.
     tokens: required_tokens::RequiredTokens,
 }
@@ -231,8 +232,8 @@ impl Node {
         if let Some(database) = &self.left_database {
             database.leave(&self.cluster).await?;
         }
-        if let Some(records) = &self.former_records {
-            records.merge().await;
+        if let Some(restore) = &self.restore {
+            restore.complete().await;
         }
         if let Some(move_in) = &self.move_in {
             move_in.run().await;

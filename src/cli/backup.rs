@@ -13,7 +13,9 @@ use super::Failure;
 use super::admin::VerifyDisplay;
 use waystation_admin::proto::{VerifyProgress, VerifyReport};
 use waystation_config::{Config, Sources};
+use waystation_store::ReplacedStore;
 use waystation_store::backup::{self, Progress};
+use waystation_store::data_dir::STORE;
 
 /// A backup, and the settings that say where the node keeps its files.
 #[derive(Debug, Args)]
@@ -86,11 +88,34 @@ fn restore(path: &Path, data_dir: &Path, display: &VerifyDisplay) -> anyhow::Res
     };
     display.finish(&name, &VerifyReport::from(&restored.verified))?;
     say!("restored into {}", data_dir.display());
-    if let Some(replaced) = restored.replaced {
-        say!("the former store, ids and keys are in {}: delete it once the node serves", replaced.display());
-        say!("when the node starts, it takes over the erasures, purges, blocks and key bindings of that store");
+    if let Some(replaced) = &restored.replaced {
+        describe_replaced(replaced);
     }
     Ok(())
+}
+
+/// Says what becomes of the files that a restore has moved aside.
+fn describe_replaced(replaced: &Path) {
+    let store = replaced.join(STORE);
+    if !store.exists() {
+        say!("the former ids and keys are in {}: delete it once the node serves", replaced.display());
+        return;
+    }
+    say!("the former store, ids and keys are in {}: delete it once the node serves", replaced.display());
+    match ReplacedStore::open(&store) {
+        Ok(store) => {
+            say!(
+                "when the node starts, it adds the mail, acknowledgments, erasures, blocks and key bindings of that store"
+            );
+            if store.damage().is_some() {
+                say!("warning: parts of that store are damaged, and will be skipped");
+            }
+        }
+        Err(error) => {
+            say!("warning: that store does not open, so the node will lack what has happened since the backup");
+            say!("  {error}");
+        }
+    }
 }
 
 /// Shows progress, and returns whether to continue.

@@ -83,8 +83,8 @@ pub async fn prepare(config: &Config, node: &NodeId) -> Result<FirstStart, Backu
         match first_start {
             FirstStart::NoList => {}
             FirstStart::Whole => tracing::warn!(
-                "starting from a backup whose files all match their checksums: blobs that the node has stored since the \
-                 backup are gone, and so are those that other nodes have moved to it since"
+                "starting from a backup whose files all match their checksums: blobs that the node has got since the \
+                 backup are gone, unless the store that the restore has replaced still has them"
             ),
             FirstStart::UsedSince => {
                 tracing::warn!("deleted the list of a backup's files from the data directory: the store is newer");

@@ -99,6 +99,7 @@ mod tests {
             disk: None,
             folder: None,
             database: None,
+            replaced: Vec::new(),
         };
         tokio::spawn(run(stores, Supervisor::new()));
         let moment = Duration::from_millis(1);

@@ -9,7 +9,6 @@ use super::agreements::ClientKeys;
 use super::catch_up::CatchUp;
 use super::compaction::Compaction;
 use super::evacuation::Evacuation;
-use super::former_records::FormerRecords;
 use super::last_database::LeftDatabase;
 use super::live_settings::LiveSettings;
 use super::load::LoadReport;
@@ -18,10 +17,12 @@ use super::ports::Ports;
 use super::problems::ProblemReport;
 use super::problems::admission::AdmissionCheck;
 use super::problems::losses::{LossParts, LossReport};
+use super::problems::regions::RegionCheck;
 use super::problems::stamp::{self, Stamped};
 use super::problems::stand_in::StandIn;
 use super::problems::store::StoreCheck;
 use super::required_tokens::RequiredTokens;
+use super::restore::Restore;
 use super::stores::{SimulatedDisk, Stores};
 use super::{
     Node, StartError, address_keys, backup_space, blocks, closed_ports, data_dir, database, database_watch, drain,
@@ -133,7 +134,7 @@ impl<'a> Start<'a> {
         // Gossip may show that the database is the wrong copy. The node then waits for the right one, so it reads now
         // what it cannot start without.
         let tokens = RequiredTokens::check_store(config, &stores, supervisor).await?;
-        let former_stores = FormerRecords::find(config, &stores).await?;
+        let is_restoring = Restore::is_pending(&stores).await?;
         let Gossiping { cluster, membership, cut, turn, turn_credentials } =
             self.gossip(me, ports.nodes, &stores, &secret, tls_port.as_ref()).await?;
         let is_empty = self.judge_store(&cluster, &stores, first_start).await;
@@ -155,8 +156,7 @@ impl<'a> Start<'a> {
         let mailbox =
             self.start_mailbox(&cluster, &membership, &stores, &http.edge, noise.clone(), stamped.as_ref()).await;
         let move_in = MoveIn::prepare(&stores, &cluster, &mailbox, metrics).await?;
-        let former_records =
-            former_stores.map(|replaced| FormerRecords::new(config, replaced, &stores, &cluster, &mailbox));
+        let restore = is_restoring.then(|| Restore::new(config, &stores, &cluster, &mailbox));
         let p2p = self.start_p2p(&cluster, &membership, &stores, turn_credentials.clone(), tls_port.clone()).await?;
         let keys = ClientKeys {
             noise: noise.key().public_text(),
@@ -202,7 +202,7 @@ impl<'a> Start<'a> {
             drain_timeout: config.drain_timeout,
             move_in,
             left_database: LeftDatabase::find(config),
-            former_records,
+            restore,
             tokens,
         };
         closed_ports::report(config, &node).await;
@@ -339,6 +339,7 @@ impl<'a> Start<'a> {
             supervisor: self.supervisor.clone(),
         };
         let mailbox = MailboxService::new(self.config, parts);
+        mailbox.set_merging(stores.database.is_none() && !stores.replaced.is_empty());
         mailbox.start(self.joining.clone(), stamped.and_then(|stamped| stamped.last_run)).await;
         if self.config.web_push.contact.is_some()
             && let Err(error) = membership.publish(PUSHES, "1").await
@@ -395,7 +396,9 @@ impl<'a> Start<'a> {
         auth.iter().for_each(|auth| supervisor.spawn_quiet_until_stopped(blocks::follow_keys(node, auth)));
         let stand_in = StandIn::new(config, node.readiness.clone(), auth);
         let report = ProblemReport::new(store_check, stand_in, node.membership.clone(), node.federation.clone());
-        supervisor.spawn_until_stopped("problem report", report.run(AdmissionCheck::new(config, node.tokens.since())));
+        let admission = AdmissionCheck::new(config, node.tokens.since());
+        let regions = RegionCheck::new(&node.cluster, &node.membership, &node.mailbox, node.federation.clone());
+        supervisor.spawn_until_stopped("problem report", report.run(admission, regions));
         supervisor.spawn(reload::TASK, reload::watch(reload::files(config), metrics.clone(), supervisor.clone()));
         if let Ok(store) = stores.blobs_on_disk() {
             supervisor.spawn_quiet_until_stopped(backup_space::watch(config, store));

@@ -1,5 +1,6 @@
 //! Opens the stores that the configuration selects. No module above this one knows which backend it has.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::{StartError, last_database, open_files};
@@ -8,7 +9,7 @@ use waystation_domain::ids::StoreId;
 use waystation_observe::metrics::{Metrics, StoreMetrics};
 use waystation_platform::directory::Directory;
 use waystation_runtime::supervisor::Supervisor;
-use waystation_store::backup::FirstStart;
+use waystation_store::backup::{self, FirstStart};
 use waystation_store::data_dir::STORE;
 use waystation_store::{
     Durability, Mailboxes, MemoryMailboxes, MemoryRecords, Opening, PostgresStore, Records, RocksOptions, RocksStore,
@@ -31,6 +32,8 @@ pub struct Stores {
     pub folder: Option<StoreFolder>,
     /// The database, if there is one.
     pub database: Option<Arc<PostgresStore>>,
+    /// The stores that restores have replaced, if the node may have yet to merge them.
+    pub replaced: Vec<PathBuf>,
 }
 
 /// The folder of a store that outlives the process.
@@ -57,7 +60,15 @@ impl Stores {
     pub fn simulated(config: &Config, SimulatedDisk { records, mailboxes, opening, .. }: SimulatedDisk) -> Self {
         let folder = StoreFolder { directory: config.data_dir.clone(), opening };
         let folder = (config.storage == StorageBackend::RocksDb).then_some(folder);
-        Self { own_records: records.clone(), records, mailboxes, disk: None, folder, database: None }
+        Self {
+            own_records: records.clone(),
+            records,
+            mailboxes,
+            disk: None,
+            folder,
+            database: None,
+            replaced: Vec::new(),
+        }
     }
 
     /// Opens the node's own store on a blocking thread: an upgrade, or a long write-ahead log to replay, may take a
@@ -68,7 +79,10 @@ impl Stores {
             let metrics = metrics.store.clone();
             move || Self::open_own(&config, &metrics)
         });
-        let own = opening.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;
+        let mut own = opening.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;
+        if own.disk.is_some() {
+            own.replaced = backup::unmerged_stores(&config.data_dir)?;
+        }
         let Some(postgres) = &config.postgres else { return Ok(own) };
         let tenant = last_database::tenant(config)?;
         let database = Arc::new(PostgresStore::open_for(tenant, postgres, metrics.postgres.clone(), supervisor).await?);
@@ -90,7 +104,15 @@ impl Stores {
         };
         let folder = |disk: &RocksStore| StoreFolder { directory: disk.directory().clone(), opening: disk.opening() };
         let folder = disk.as_deref().map(folder);
-        Ok(Self { own_records: records.clone(), records, mailboxes, disk, folder, database: None })
+        Ok(Self {
+            own_records: records.clone(),
+            records,
+            mailboxes,
+            disk,
+            folder,
+            database: None,
+            replaced: Vec::new(),
+        })
     }
 
     /// The id of the store, if nodes share it.

@@ -80,6 +80,7 @@ impl Service {
         Ok(Backup {
             store: self.store()?.clone(),
             data_dir: self.parts.config.data_dir.clone(),
+            node: self.parts.cluster.me.node.clone(),
             identity_files: self.parts.identity_files.iter().map(|file| self.own_path(file)).collect(),
             partial,
             reserve: self.parts.config.rocksdb.reserve_bytes,
@@ -106,6 +107,9 @@ impl Service {
     /// Deletes a backup, or the files that a restore has replaced.
     pub(super) async fn remove_backup(&self, name: &str) -> Result<(), Status> {
         let _permit = self.store_permit()?;
+        if self.parts.mailbox.is_merging() && self.find_replaced(name).is_some() {
+            return Err(Status::failed_precondition("the node has yet to take over its mail: wait until it is ready"));
+        }
         let path = self.find_replaced(name).map_or_else(|| self.find_unused_backup(name), Ok)?;
         tokio::fs::remove_dir_all(self.own_path(&path)).await.map_err(|error| failed(name, &error))
     }
@@ -221,6 +225,7 @@ struct Backup {
     store: Arc<RocksStore>,
     /// The paths below lead through this directory or the store's.
     data_dir: Directory,
+    node: NodeId,
     identity_files: Vec<PathBuf>,
     partial: PathBuf,
     reserve: u64,
@@ -327,7 +332,7 @@ impl Backup {
         }
     }
 
-    /// Copies the node's ids and keys.
+    /// Copies the node's ids and keys, and its ledger of the other stores.
     fn copy_identity(&self) -> io::Result<()> {
         for file in self.identity_files.iter().filter(|file| file.exists()) {
             if let Some(name) = file.file_name() {
@@ -336,7 +341,7 @@ impl Backup {
                 File::open(copy)?.sync_all()?;
             }
         }
-        Ok(())
+        backup::copy_known_stores(self.data_dir.path(), &self.node, &self.partial)
     }
 
     /// Reads all files for their checksums. This counts as the second half of the `estimate` of all bytes.

@@ -35,6 +35,8 @@ pub(super) const OFFER: &str = "offer";
 /// Fingerprints of the settings by which a node admits clients.
 pub(super) const ADMISSION: &str = "admission";
 pub(super) const STORES: &str = "stores";
+/// The regions to which the node's store has offloaded blobs.
+pub(super) const OFFLOADED_TO: &str = "offloaded_to";
 /// A node withholds this key until it knows that it is no clone, and is in no view without it.
 pub(super) const LEFT: &str = "left";
 pub(super) const EXTRA_PREFIX: &str = "x.";

@@ -54,7 +54,7 @@ use waystation_cluster::federation_api::ClusterName;
 
 pub use connection::{MailboxProtocol, Post};
 pub use local_store::{BlobHeader, LargestMailboxes, MAX_LARGEST, Receipt};
-pub use offload::{Goal, Progress as OffloadProgress};
+pub use offload::{Goal, Originals, Progress as OffloadProgress};
 pub use purges::{Erased, PurgeError};
 pub use senders::{AddressInfo, SenderInfo};
 pub use service::{MailboxParts, MailboxService};

@@ -123,6 +123,7 @@ impl MailboxService {
                     .await
                     .unwrap_or_else(|error| context.store_failed(BELONGINGS, &error));
             }
+            parts.store.load_regions().await.unwrap_or_else(|error| context.store_failed("regions", &error));
             context.cluster.roll.start(joining.clone(), context.config.ttl, context.config.cleanup_interval);
             server.start();
             let store = parts.store.clone();

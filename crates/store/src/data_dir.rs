@@ -9,8 +9,7 @@ pub const NODE_ID: &str = "node_id";
 /// The node id of the last start, whatever gave it.
 pub const LAST_NODE_ID: &str = "last_node_id";
 
-/// The ledger of the stores in the cluster. Backups leave it out, because an old ledger would list nodes that have
-/// left.
+/// The ledger of the stores in the cluster. A backup has a copy in [`STORE`], which a restore adds to the present one.
 pub const KNOWN_STORES: &str = "known_stores";
 
 /// Identifies the PostgreSQL store that the node last used, and which copy of that store. Backups leave it out, because

@@ -88,9 +88,9 @@ pub(super) enum Call {
         #[arg(long)]
         watch: bool,
     },
-    /// Tell the cluster to stop reporting a node that is gone for good, or data that a node has lost.
+    /// Tell the cluster to stop reporting a node or a region that is gone for good, or data that a node has lost.
     Dismiss {
-        /// The id of the node, as `status` prints it among the problems or losses
+        /// The id of the node or the URL of the region, as `status` prints it among the problems or losses
         node: String,
     },
     /// List, add or remove the federated clusters that the node connects to.

@@ -62,7 +62,8 @@ impl AdminCli {
                 if let blobs @ 1.. = removed.get_ref().offloaded_blobs {
                     let warning = format!(
                         "warning: that cluster has up to {} offloaded from here, which recipients no longer get here. \
-                         `peers add` undoes that; `drain --evacuate` at its last node moves everything back",
+                         `peers add` undoes that; `drain --evacuate` at its last node moves everything back; \
+                         `dismiss URL` gives them up",
                         counted(blobs, "blobs")
                     );
                     // Nobody may read standard error.

@@ -9,6 +9,7 @@ impl AdminCli {
         let response = self.client.dismiss_node(DismissNodeRequest { node_id: node.clone() }).await?.into_inner();
         self.print(&response, || match response.is_live {
             true => format!("dismissed the losses of node {node}, which goes on serving"),
+            false if node.contains("://") => format!("dismissed region {node}"),
             false => format!("dismissed node {node}"),
         })
     }

@@ -114,6 +114,7 @@ impl Evacuation {
     /// Hands everything over. Returns once `is_closed` says that clients can store no more, and nothing is left or
     /// nobody accepts the rest.
     pub async fn run(&self, is_closed: impl Fn() -> bool + Sync) {
+        self.mailbox.merged().await;
         let begun = Instant::now();
         self.prepare().await;
         let mut targets = Vec::new();

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ledger::{Origin, Statement};
 use waystation_platform::time;
-use waystation_store::{Record, RecordKind, Records};
+use waystation_store::{Record, RecordKind, Records, StoreError};
 
 /// The record. Its fields are those of a [`Statement`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,8 +20,29 @@ struct Note {
     restored_arrivals: Option<u64>,
 }
 
+impl Note {
+    async fn read(records: &dyn Records) -> Result<Option<Self>, StoreError> {
+        Ok(records.get(&key(), time::now()).await?.and_then(|record| serde_json::from_slice(&record.value).ok()))
+    }
+
+    async fn save(self, records: &dyn Records) -> Result<(), StoreError> {
+        records.put(key(), Record::lasting(serde_json::to_vec(&self).unwrap_or_default()), time::now()).await
+    }
+}
+
+/// Notes that a restored store has got all blobs of the one that it has replaced. That vouches for the later arrivals
+/// only if the backup is of that very store. Otherwise, some may have been lost with a store between the two.
+pub async fn merge(restored: &dyn Records, replaced: &dyn Records) -> Result<(), StoreError> {
+    match Note::read(restored).await?.zip(Note::read(replaced).await?) {
+        Some((backup, later)) if later.store == backup.store && later.last_arrival > backup.last_arrival => {
+            later.save(restored).await
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Keeps the note of one store.
-pub struct Arrivals {
+pub(super) struct Arrivals {
     records: Arc<dyn Records>,
     note: Note,
     is_saved: bool,
@@ -32,8 +53,7 @@ pub struct Arrivals {
 impl Arrivals {
     /// Reads the note. One that is missing or cannot be read vouches for no blob.
     pub async fn read(records: Arc<dyn Records>, statement: Statement) -> Self {
-        let record = records.get(&key(), time::now()).await.ok().flatten();
-        let found: Note = record.and_then(|record| serde_json::from_slice(&record.value).ok()).unwrap_or_default();
+        let found = Note::read(&*records).await.ok().flatten().unwrap_or_default();
         let is_newly_restored = statement.origin == Origin::Restored && found.store != statement.store;
         let restored_arrivals = match statement.origin {
             // What an earlier restore has lost was reported then. The id of a store is the time of its first run.
@@ -53,9 +73,13 @@ impl Arrivals {
             self.is_saved = false;
         }
         if !self.is_saved {
-            let record = Record::lasting(serde_json::to_vec(&self.note).unwrap_or_default());
-            self.is_saved = self.records.put(key(), record, time::now()).await.is_ok();
+            self.is_saved = self.note.save(&*self.records).await.is_ok();
         }
+    }
+
+    /// Has the next update save the note even if no blob has arrived, so that a backup tells which store it is of.
+    pub fn prepare_backup(&mut self) {
+        self.is_saved = false;
     }
 
     pub fn add_to(&self, statement: Statement) -> Statement {

@@ -141,14 +141,16 @@ impl LossReport {
     }
 
     async fn run(mut self, on_disk: Option<Arc<dyn Records>>) {
-        if let Some((disk, statement)) = on_disk.zip(self.statement) {
-            self.arrivals = Some(Arrivals::read(disk, statement).await);
-        }
+        let mut unread = on_disk.zip(self.statement);
         let mut view = self.membership.watch();
         let mut drain = self.drain.watch();
         loop {
             let is_joining = !self.joining.has_ended();
             let was_evacuated = drain.borrow().is_evacuated;
+            // The store that a restore has replaced may still have the blobs that the backup lacks.
+            if let Some((disk, statement)) = unread.take_if(|_| !self.mailbox.is_merging()) {
+                self.arrivals = Some(Arrivals::read(disk, statement).await);
+            }
             self.note_arrivals(STORE_TIMEOUT).await;
             view.mark_unchanged();
             let live = self.read_gossip();
@@ -169,6 +171,7 @@ impl LossReport {
             match request {
                 Request::Dismiss(node, answer) => drop(answer.send(self.dismiss(&node).await)),
                 Request::NoteArrivals(done) => {
+                    self.arrivals.iter_mut().for_each(Arrivals::prepare_backup);
                     self.note_arrivals(BACKUP_TIMEOUT).await;
                     let _ = done.send(());
                 }

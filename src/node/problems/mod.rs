@@ -9,6 +9,7 @@
 //! | `store` | finds stores that are full or fail |
 //! | `limits` | lists the shared limits that clients have reached |
 //! | `admission` | lists the nodes whose admission settings differ |
+//! | `regions` | lists the regions that hold blobs of this cluster, and are not listed |
 //! | `stand_in` | makes a node that cannot serve not ready, while another can |
 //! | `losses` | lists lost nodes and lost data, and dismisses them |
 //! | `ledger`, `ledger_file` | the rules by which they are found; their file |
@@ -17,12 +18,13 @@
 //! | `arrivals` | tells whether a restored store lacks blobs that had moved to it |
 
 pub mod admission;
-mod arrivals;
+pub mod arrivals;
 mod last_nodes;
 mod ledger;
 mod ledger_file;
 mod limits;
 pub mod losses;
+pub mod regions;
 pub mod stamp;
 pub mod stand_in;
 pub mod store;
@@ -32,6 +34,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use self::admission::AdmissionCheck;
+use self::regions::RegionCheck;
 use self::stand_in::StandIn;
 use self::store::{StoreCheck, Writability};
 use super::load::REPORT_INTERVAL;
@@ -56,7 +59,7 @@ impl ProblemReport {
     }
 
     /// Runs forever.
-    pub async fn run(mut self, mut admission: AdmissionCheck) {
+    pub async fn run(mut self, mut admission: AdmissionCheck, mut regions: RegionCheck) {
         let mut writability = Writability::default();
         let mut limits = limits::LimitCheck::default();
         let mut last_others = last_nodes::LastOthers::default();
@@ -72,6 +75,7 @@ impl ProblemReport {
             problems.set(Kind::NodeAlone, "", last_others.are_missed(&self.membership).then_some(alone));
             self.federation.iter().for_each(Federation::report_problems);
             admission.check(&self.membership, problems).await;
+            regions.check(problems).await;
             limits.check(&self.metrics, now);
             let fails_all_clients = self.metrics.work.assess(problems, now);
             let listed = problems.list();

@@ -13,6 +13,7 @@ mod inspect; // what all regions have for one user
 mod leaving; // records of nodes and regions that leave for good, and work that is left undone
 mod losses; // nodes that lose data, and their dismissal
 mod problems; // the list of what is wrong
+mod replaced; // what a restore keeps, and what it leaves out
 mod restore; // backups that are whole, or refused
 mod roles; // roles and the audit trail
 mod status; // counts that are unknown

@@ -101,9 +101,18 @@ impl Stopped {
 
     /// Starts a node on `data`, which must have the blobs and keys of the backup.
     async fn expect_monday(&self, data: &Path) {
+        self.expect(data, &[BLOB.to_vec()]).await;
+    }
+
+    /// The same, with the blob that the replaced store has besides.
+    async fn expect_all(&self, data: &Path) {
+        self.expect(data, &[BLOB.to_vec(), b"late".to_vec()]).await;
+    }
+
+    async fn expect(&self, data: &Path, blobs: &[Vec<u8>]) {
         let node = start(data).await;
         let mut reader = TestMailbox::plain(node.public, &id('b')).await;
-        reader.expect_blob(&BLOB).await;
+        reader.expect_blobs(blobs).await;
         reader.settle().await;
         assert_eq!(keys(&node).await, self.keys);
         node.stop().await;
@@ -169,8 +178,9 @@ async fn a_restore_replaces_the_store_and_all_keys_and_keeps_the_former_ones() {
     assert!(read_all(&replaced.join("store")) == store);
     assert!(replaced.join("relay_id").exists() && !data.join("relay_id").exists());
     for _ in 0..2 {
-        stopped.expect_monday(data).await;
+        stopped.expect_all(data).await;
     }
+    assert!(read_all(&replaced.join("store")) == store, "the restore can be undone");
     assert!(read_all(&data.join("backups/monday")) == stopped.monday, "the backup can be restored again");
 }
 
@@ -277,7 +287,7 @@ async fn no_node_starts_on_a_backup_that_was_copied_over_old_files() {
         let said = refused_start(data).await;
         assert!(said.contains("is mixed with the files of another store") && said.contains("MANIFEST-"), "{said}");
         assert_eq!(waystation("restore", copy_of(&monday).path(), data).await.0, 0);
-        stopped.expect_monday(data).await;
+        stopped.expect_all(data).await;
     }
 }
 

@@ -41,6 +41,7 @@ async fn a_backup_replaces_the_partial_one_that_a_killed_node_has_left() {
         Backup {
             store: store.clone(),
             data_dir: folder.path().into(),
+            node: "node".parse().unwrap(),
             identity_files: Vec::new(),
             partial,
             reserve: 0,

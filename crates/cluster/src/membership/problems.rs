@@ -1,6 +1,6 @@
 //! Publishes a node's health in gossip, and reads that of the other nodes: its problems, the fingerprints of its
-//! admission settings, the services whose clients it can take over, and its ledger of the cluster's stores. This module
-//! also lists the runs that are no longer live.
+//! admission settings, the services whose clients it can take over, its ledger of the cluster's stores, and the
+//! regions that hold its blobs. This module also lists the runs that are no longer live.
 //!
 //! Problems travel by gossip and not by links, so that a node whose links fail can say so. They are no part of the
 //! view, so they wake no task that watches it.
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Membership;
 use super::roster::Absence;
-use crate::node_info::{ADMISSION, Load, NodeInfo, OFFER, PROBLEMS, STORES};
+use crate::node_info::{ADMISSION, Load, NodeInfo, OFFER, OFFLOADED_TO, PROBLEMS, STORES};
 use waystation_domain::ids::{Generation, NodeId, NodeRun};
 use waystation_observe::problems::Problem;
 
@@ -90,6 +90,17 @@ impl Membership {
     #[must_use]
     pub fn admission_of_others(&self) -> Vec<(NodeId, String)> {
         self.read_others(ADMISSION, |text| Some(text.to_owned()))
+    }
+
+    /// Publishes the regions to which this node's store has offloaded blobs.
+    pub async fn publish_offloads(&self, text: &str) {
+        self.shared.set(OFFLOADED_TO, text).await;
+    }
+
+    /// Returns what the other nodes of the view have published about those regions.
+    #[must_use]
+    pub fn offloads_of_others(&self) -> Vec<(NodeId, String)> {
+        self.read_others(OFFLOADED_TO, |text| Some(text.to_owned()))
     }
 
     fn read_others<T>(&self, key: &str, parse: fn(&str) -> Option<T>) -> Vec<(NodeId, T)> {

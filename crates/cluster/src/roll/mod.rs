@@ -24,7 +24,7 @@ use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 
 use crate::context::Context;
-use crate::federation_api::FederationApi;
+use crate::federation_api::{ClusterName, FederationApi};
 use crate::links::{AskError, LinkRefused};
 use crate::remote::{Remote, Target};
 use crate::view::View;
@@ -55,7 +55,8 @@ pub struct Roll<A = ()> {
     /// Those that may have data and have not answered, with the reason.
     pub absent: BTreeMap<Target, AskError>,
     /// Those whose answer, if there is one, does not speak for all their data. Such a store has a loss, so that data
-    /// may still return with a volume or from a backup, or it has not been checked for one yet.
+    /// may still return with a volume or from a backup, or it has not been checked for one yet. A region is also in
+    /// doubt if it holds blobs of this cluster, and this node does not list it.
     pub in_doubt: BTreeSet<Target>,
 }
 
@@ -138,6 +139,7 @@ pub struct RollCall {
     federation: Arc<FederationApi>,
     supervisor: Supervisor,
     expected: Mutex<Expected>,
+    unlisted_regions: Mutex<BTreeSet<ClusterName>>,
     /// While a node is joining its cluster, it knows neither which stores exist nor whether its own has lost data.
     joining: OnceLock<JoinPhase>,
     unresponsive: Unresponsive,
@@ -158,6 +160,7 @@ impl RollCall {
             federation,
             supervisor,
             expected: Mutex::default(),
+            unlisted_regions: Mutex::default(),
             joining: OnceLock::new(),
             unresponsive: Unresponsive::default(),
             before_pause: NodesBeforePause::new(context),
@@ -180,7 +183,12 @@ impl RollCall {
         *self.expected.lock() = expected;
     }
 
-    /// Returns the stores of this cluster that are down or in doubt, without asking anybody.
+    /// Takes the regions that hold blobs of this cluster, and that this node does not list.
+    pub fn set_unlisted_regions(&self, regions: BTreeSet<ClusterName>) {
+        *self.unlisted_regions.lock() = regions;
+    }
+
+    /// Returns the stores of this cluster that are down or in doubt, and the unlisted regions, without asking anybody.
     #[must_use]
     pub fn now(&self) -> Roll {
         self.roll_in(&self.context.view())
@@ -194,10 +202,12 @@ impl RollCall {
             (is_joining && member.run == view.me) || !(expected.runs.is_empty() || expected.runs.contains(&member.run))
         });
         let lost = expected.with_losses.iter().map(StoreId::from);
+        let doubted = unchecked.map(|member| member.store.clone()).chain(lost).map(Target::Store);
+        let unlisted = self.unlisted_regions.lock();
         Roll {
             answered: Vec::new(),
             absent: down.chain(databases).map(|store| (Target::Store(store), DOWN)).collect(),
-            in_doubt: unchecked.map(|member| member.store.clone()).chain(lost).map(Target::Store).collect(),
+            in_doubt: doubted.chain(unlisted.iter().cloned().map(Target::Cluster)).collect(),
         }
     }
 

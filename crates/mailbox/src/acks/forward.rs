@@ -4,6 +4,7 @@
 //! A store of this cluster is never asked what has become of a blob. Its entry only has to catch retries and
 //! acknowledgments that race with the move, so it ends when the blob is too old for either.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,7 +39,11 @@ impl Acks {
     /// Reads all forwarding entries, counts those for federated clusters, and passes on the acknowledgments that purges
     /// or crashes have left in them. With `ends_old`, it also deletes the old entries for stores of this cluster.
     pub async fn review_entries(&self, ends_old: bool) -> Result<(), StoreError> {
-        let (mut after, mut abroad, max_age) = (None, 0, self.context.config.dedup_memory.max(MIN_AGE));
+        let max_age = self.context.config.dedup_memory.max(MIN_AGE);
+        let mut unused_regions = self.store.regions_with_blobs();
+        let mut regions = BTreeSet::new();
+        let mut abroad = 0;
+        let mut after = None;
         loop {
             let (begun, at) = (Instant::now(), self.context.moment());
             let page = self.store.blobs.forwarding_entries(None, after, MAX_MESSAGES, at).await?;
@@ -50,7 +55,11 @@ impl Acks {
                     // The purge reaches the destination by itself, and its client is told how much it deleted there.
                     true if self.purges.is_recent(&mailbox) => self.store.moves.set_changed(),
                     true => pending.push((mailbox, entry)),
-                    false if Target::cluster_in(&entry.destination).is_some() => abroad += 1,
+                    false if let Some(region) = Target::cluster_in(&entry.destination) => {
+                        unused_regions.remove(&region);
+                        regions.insert(region);
+                        abroad += 1;
+                    }
                     false if ends_old && at.now.since(entry.id.time()) > max_age => {
                         old.push((mailbox, entry.id.message()));
                     }
@@ -66,7 +75,8 @@ impl Acks {
             }
         }
         self.context.metrics.offload.hints.set(abroad);
-        Ok(())
+        // A region that has got its first blobs meanwhile stays.
+        self.store.change_regions(|known| *known = &(&*known | &regions) - &unused_regions).await
     }
 
     async fn pass_on_entry(&self, mailbox: MailboxKey, entry: &ForwardingEntry) -> Result<(), StoreError> {

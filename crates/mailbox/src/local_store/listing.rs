@@ -75,6 +75,8 @@ impl LocalStore {
         if cluster.view.clone().wait_for(|view| view.members.len() > 1).await.is_err() {
             return std::future::pending().await;
         }
+        // Until the mailboxes are listed, the other nodes ask this one about all of them.
+        self.merged().await;
         self.listing.is_on.store(true, Ordering::SeqCst);
         let mut backoff = Backoff::new(RETRY.0, RETRY.1);
         loop {

@@ -9,6 +9,7 @@ mod listing;
 mod metadata;
 mod moves;
 mod out_of_order;
+mod regions;
 mod sweep;
 mod uncollected;
 
@@ -16,7 +17,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
 use super::context::Context;
@@ -38,6 +39,7 @@ use listing::Listing;
 pub use metadata::{BlobHeader, DeviceHeader, Receipt};
 pub use moves::{MAX_MOVES, Moves};
 use out_of_order::OutOfOrderBlobs;
+use regions::Regions;
 pub use sweep::{FIRST_SWEEP, SWEEP};
 pub use uncollected::Uncollected;
 
@@ -53,6 +55,8 @@ pub struct LocalStore {
     pub sweeps: Rounds,
     /// The attempts to move blobs away until the store is below its threshold.
     pub offloads: Rounds,
+    /// Whether the store is a restored backup that has yet to get the contents of the stores which it has replaced.
+    pub is_merging: watch::Sender<bool>,
     /// The sweep holds the write lock while it has fallen behind, which makes new blobs wait.
     sweep_priority: tokio::sync::RwLock<()>,
     /// The jump of the wall clock that the last sweep has found.
@@ -62,6 +66,7 @@ pub struct LocalStore {
     out_of_order: OutOfOrderBlobs,
     sweep_lease: Arc<Lease>,
     listing: Listing,
+    regions: Regions,
     /// Limits concurrent page reads. A page can be charged to the memory budget only once it has been read, so this
     /// bounds the memory that is not charged yet.
     page_reads: Semaphore,
@@ -82,6 +87,7 @@ impl LocalStore {
             moves: Moves::default(),
             sweeps: Rounds::default(),
             offloads: Rounds::default(),
+            is_merging: watch::Sender::new(false),
             sweep_priority: tokio::sync::RwLock::default(),
             known_jump: Mutex::default(),
             context,
@@ -90,8 +96,15 @@ impl LocalStore {
             out_of_order,
             sweep_lease,
             listing,
+            regions: Regions::default(),
             page_reads,
         })
+    }
+
+    /// Waits until the store [is merging](Self::is_merging) no longer.
+    pub async fn merged(&self) {
+        // `self` holds the sender, so this cannot fail.
+        let _ = self.is_merging.subscribe().wait_for(|is_merging| !is_merging).await;
     }
 
     /// Reads a page for a recipient.

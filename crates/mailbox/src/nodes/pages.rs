@@ -31,6 +31,10 @@ impl Nodes {
             request.bytes = room.min(request.bytes as usize) as u32;
         }
         let Some(store) = store.filter(|store| **store != self.context.cluster.store) else {
+            // The backup alone has blobs that were acknowledged since, and lacks those that must come between others.
+            if *self.store.is_merging.borrow() {
+                return Err("its restore has not finished".to_owned());
+            }
             let page = self.context.cluster.unless_stalled(self.answer_pull(&request)).await;
             let page = page.map_err(|stalled| stalled.to_string())?.map_err(|error| error.to_string())?;
             return page.ok_or_else(|| "another key owns that mailbox".to_owned());

@@ -1,4 +1,7 @@
-//! Reads the tombstones and forwarding entries of a node that is evacuated, and imports those of another.
+//! Reads the tombstones and forwarding entries of a node that is evacuated, imports those of another store, and counts
+//! or deletes the entries for a region.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -34,22 +37,48 @@ impl Offload {
 
     /// See [`MailboxService::blobs_moved_to`](crate::MailboxService::blobs_moved_to).
     pub async fn blobs_moved_to(&self, cluster: &ClusterName) -> Result<u64, StoreError> {
-        let destination = Target::Cluster(cluster.clone()).encode();
         let mut count = 0;
-        let mut page = Vec::new();
-        loop {
-            page = self.forwarding_entries(page.last()).await?;
-            if page.is_empty() {
-                return Ok(count);
-            }
-            count += page.iter().filter(|entry| entry.destination == destination && !entry.ack_pending).count() as u64;
+        let mut after = None;
+        while let Some(moved) = self.next_moved_to(cluster, &mut after).await? {
+            count += moved.len() as u64;
         }
+        // The last review of the entries may be older than the last acknowledgment.
+        self.store.change_regions(|regions| regions.retain(|region| count > 0 || region != cluster)).await?;
+        Ok(count)
+    }
+
+    /// See [`MailboxService::give_up_blobs_in`](crate::MailboxService::give_up_blobs_in).
+    pub async fn give_up_blobs_in(&self, cluster: &ClusterName) -> Result<u64, StoreError> {
+        let mut count = 0;
+        let mut after = None;
+        while let Some(moved) = self.next_moved_to(cluster, &mut after).await? {
+            if !moved.is_empty() {
+                // Without a tombstone, so that the blobs are delivered if the region ever returns.
+                count += self.store.blobs.end_forwarding(moved, self.context.moment(), Duration::ZERO).await? as u64;
+            }
+        }
+        self.store.moves.set_changed();
+        self.store.change_regions(|regions| regions.retain(|region| region != cluster)).await?;
+        Ok(count)
+    }
+
+    /// Reads a page of forwarding entries, and returns its messages that wait in a cluster; `None` after the last page.
+    async fn next_moved_to(
+        &self,
+        cluster: &ClusterName,
+        after: &mut Option<(MailboxKey, MessageKey)>,
+    ) -> Result<Option<Vec<(MailboxKey, MessageKey)>>, StoreError> {
+        let page = self.store.blobs.forwarding_entries(None, *after, MAX_MESSAGES, self.context.moment()).await?;
+        let Some((mailbox, last)) = page.last() else { return Ok(None) };
+        *after = Some((*mailbox, last.id.message()));
+        let destination = Target::Cluster(cluster.clone()).encode();
+        let waiting = page.iter().filter(|(_, entry)| entry.destination == destination && !entry.ack_pending);
+        Ok(Some(waiting.map(|(mailbox, entry)| (*mailbox, entry.id.message())).collect()))
     }
 
     /// See [`MailboxService::import_entries`](crate::MailboxService::import_entries).
     pub async fn import_entries(&self, entries: &[MailEntry]) -> Result<(), StoreError> {
         for some in entries.chunks(MAX_MESSAGES) {
-            let at = self.context.moment();
             let mut tombstones = Vec::new();
             let mut forwarded = Vec::new();
             for entry in some {
@@ -63,18 +92,45 @@ impl Offload {
                     }
                 }
             }
-            if !tombstones.is_empty() {
-                self.store.blobs.import_tombstones(tombstones, at).await?;
-            }
-            if !forwarded.is_empty() {
-                self.store.blobs.import_forwarding_entries(forwarded, at).await?;
-            }
-            some.iter().filter_map(decode).for_each(|(mailbox, ..)| self.store.list(Topic::Tombstones, mailbox));
-            // An acknowledgment may have deleted a blob, or reached a forwarding entry.
-            self.store.moves.set_changed();
-            self.store.count().await;
+            self.import_tombstones(tombstones).await?;
+            self.import_forwarding_entries(forwarded).await?;
         }
         Ok(())
+    }
+
+    pub(super) async fn import_tombstones(
+        &self,
+        tombstones: Vec<(MailboxKey, MessageKey, Millis)>,
+    ) -> Result<(), StoreError> {
+        if tombstones.is_empty() {
+            return Ok(());
+        }
+        let mailboxes = tombstones.iter().map(|(mailbox, ..)| *mailbox).collect();
+        self.store.blobs.import_tombstones(tombstones, self.context.moment()).await?;
+        self.note_imported(mailboxes).await;
+        Ok(())
+    }
+
+    pub(super) async fn import_forwarding_entries(
+        &self,
+        entries: Vec<(MailboxKey, ForwardingEntry)>,
+    ) -> Result<(), StoreError> {
+        if entries.is_empty() {
+            return Ok(());
+        }
+        let mailboxes = entries.iter().map(|(mailbox, _)| *mailbox).collect();
+        let waiting = entries.iter().filter(|(_, entry)| !entry.ack_pending);
+        let regions: Vec<_> = waiting.filter_map(|(_, entry)| Target::cluster_in(&entry.destination)).collect();
+        self.store.blobs.import_forwarding_entries(entries, self.context.moment()).await?;
+        self.note_imported(mailboxes).await;
+        self.store.change_regions(|known| known.extend(regions)).await
+    }
+
+    async fn note_imported(&self, mailboxes: Vec<MailboxKey>) {
+        mailboxes.into_iter().for_each(|mailbox| self.store.list(Topic::Tombstones, mailbox));
+        // An acknowledgment may have deleted a blob, or reached a forwarding entry.
+        self.store.moves.set_changed();
+        self.store.count().await;
     }
 }
 

@@ -41,7 +41,7 @@
 //! | `recover` | recovers offers whose answer was lost |
 //! | `evacuate` | moves all blobs away from a node that is being removed |
 //! | `entries` | reads and imports the tombstones and forwarding entries of such a node |
-//! | `move_in` | moves all blobs from the store that this node had before into its present one |
+//! | `move_in` | merges the mailboxes of a store that this node had before into its present one |
 //! | `place` | the rule that chooses a store of this cluster; passes offered blobs on by it |
 //! | `receive` | accepts blobs from federated clusters, and from other nodes of this one |
 //! | `existing_copies` | finds copies of offered blobs on other nodes of this cluster |
@@ -92,6 +92,7 @@ use waystation_store::StoreError;
 
 use in_flight::InFlight;
 use journal::Journal;
+pub use move_in::Originals;
 use neighbours::{Fill, Purpose};
 pub use run::{Goal, Progress};
 use targets::Targets;
@@ -192,6 +193,7 @@ impl Offload {
     }
 
     async fn keep_below(self: &Arc<Self>) {
+        self.store.merged().await;
         let (rounds, mut stored) = (&self.store.offloads, 0);
         let (mut uses, mut changed, mut tried) = (Vec::new(), Instant::now(), Instant::now());
         loop {

@@ -130,6 +130,11 @@ impl Offload {
         self.context.count_blobs(0, sent.blobs);
         self.store.moves.departed.fetch_add(sent.blobs, Ordering::Relaxed);
         self.owe_acks(target, acknowledged).await?;
+        if let Target::Cluster(region) = target
+            && sent.blobs > 0
+        {
+            self.store.change_regions(|regions| regions.extend([region.clone()])).await?;
+        }
         let metrics = &self.context.metrics.offload;
         match (target, transfer.here) {
             (Target::Store(_), None) => metrics.blobs_evacuated.inc_by(sent.blobs),

@@ -30,6 +30,7 @@ use waystation_cluster::proto::{
     Done, MailAck, MailAcked, MailHeld, MailHolds, MailKnown, MailMark, MailMoved, MailMoving, MailPurge, MailWaiting,
     PullPage, PullRequest, frame::Body, reply,
 };
+use waystation_cluster::stall::Stalled;
 use waystation_cluster::view::View;
 use waystation_domain::clock::Millis;
 use waystation_domain::ids::{NodeRun, StoreId};
@@ -181,12 +182,15 @@ impl Server {
     }
 
     /// Answers a request from another node. If this node's database has stalled, the reply says so at once, so that the
-    /// other node's clients are not kept waiting.
+    /// other node's clients are not kept waiting. A restored store gives the same reply until it is complete.
     async fn answer_node(&self, question: Body, reply: impl FnOnce(reply::Body)) {
         let cluster = &self.context.cluster;
         let is_ping = matches!(&question, Body::MailHolds(holds) if holds.mailboxes.is_empty());
         let reads = matches!(question, Body::MailHolds(_) | Body::MailKnown(_) | Body::MailHints(_)) && !is_ping;
         let writes = matches!(question, Body::MailMark(_) | Body::MailAck(_));
+        if (reads || writes) && *self.store.is_merging.borrow() {
+            return reply(Stalled { last_answer: Millis(0) }.into());
+        }
         let answer = std::pin::pin!(async {
             let answer = match question {
                 Body::MailKnown(known) => self.answer_known(&known).await,

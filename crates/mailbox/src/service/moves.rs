@@ -1,13 +1,13 @@
-//! The calls that move blobs and records to another store: offloading, moving into a database, and evacuation.
+//! The calls that move blobs and records to another store: offloading, merging a former store, and evacuation.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
 use super::MailboxService;
-use crate::offload::{Goal, Progress};
+use crate::offload::{Goal, Originals, Progress};
 use crate::parts::Parts;
 use waystation_cluster::federation_api::ClusterName;
 use waystation_cluster::proto::MailEntry;
@@ -61,17 +61,36 @@ impl MailboxService {
         Box::pin(self.inner.parts.refused.delete_all_here(mailbox))
     }
 
-    /// Moves all blobs from the store that this node had before into its present one, whatever the quotas. The records
-    /// must have moved before. `report` receives the number of blobs of each step. Expired and damaged blobs stay.
+    /// Says whether this node's store is a restored backup that has yet to get the contents of the stores which it has
+    /// replaced. Other nodes cannot read it meanwhile. Set it before the service starts.
+    pub fn set_merging(&self, is_merging: bool) {
+        self.inner.parts.store.is_merging.send_replace(is_merging);
+    }
+
+    /// See [`MailboxService::set_merging`].
+    #[must_use]
+    pub fn is_merging(&self) -> bool {
+        *self.inner.parts.store.is_merging.borrow()
+    }
+
+    /// Waits until the store is merging no longer.
+    pub async fn merged(&self) {
+        self.inner.parts.store.merged().await;
+    }
+
+    /// Merges the tombstones, forwarding entries and blobs of a store that this node had before into its present one,
+    /// whatever the quotas. The records must have moved before. `report` receives the number of blobs of each step.
+    /// Expired and damaged blobs stay behind.
     ///
     /// # Errors
     /// When a store fails. Blobs moved before that stay moved.
     pub async fn move_blobs_in(
         &self,
         former: &dyn Mailboxes,
+        originals: Originals,
         mut report: impl FnMut(u64) + Send,
     ) -> Result<(), StoreError> {
-        self.inner.offload.move_in(former, &mut report).await
+        self.inner.offload.move_in(former, originals, &mut report).await
     }
 
     /// Offers every blob once to the nodes and clusters that accept blobs, and returns how many are left. `report`
@@ -143,5 +162,19 @@ impl MailboxService {
     /// When the store fails.
     pub async fn blobs_moved_to(&self, cluster: &ClusterName) -> Result<u64, StoreError> {
         self.inner.offload.blobs_moved_to(cluster).await
+    }
+
+    /// The federated clusters that may hold blobs of this node's store, whether this node lists them or not.
+    #[must_use]
+    pub fn regions_with_blobs(&self) -> BTreeSet<ClusterName> {
+        self.inner.parts.store.regions_with_blobs()
+    }
+
+    /// Forgets the blobs that this node's store has moved to a federated cluster, and returns their number.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn give_up_blobs_in(&self, cluster: &ClusterName) -> Result<u64, StoreError> {
+        self.inner.offload.give_up_blobs_in(cluster).await
     }
 }

@@ -121,6 +121,10 @@ kinds! {
     NodeLost = "node_lost", LASTING,
         "Start it again with its data directory, or restore its backup. If it is gone for good, run `waystation \
          admin dismiss NODE` with its id.";
+    /// A region holds blobs of this cluster, and this node does not list it. The subject is its URL.
+    RegionLost = "region_lost", LASTING.with_warning(),
+        "Enable federation, and list that region in RELAY_FEDERATION_PEERS on all nodes. If it is gone for good, run \
+         `waystation admin dismiss URL` with its URL.";
     /// The seeds lead to other addresses, and no node answers there.
     NodeAlone = "node_alone", LASTING,
         "Check that the other nodes are running, and that the firewall allows UDP to their RELAY_GOSSIP_ADDR. Then \

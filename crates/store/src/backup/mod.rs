@@ -8,13 +8,15 @@
 //! | `list` | the list of a backup's files, with sizes and checksums |
 //! | `verify` | checks the files and every entry of a backup |
 //! | `restore` | puts a backup in the place of a data directory's content |
-//! | `replaced` | finds the replaced stores whose records the node has yet to merge |
+//! | `replaced` | finds the replaced stores that the node has yet to merge |
+//! | `known_stores` | carries the ledger of the cluster's stores through a backup |
 //! | `archive` | writes and reads a backup as a tar stream |
 //! | `start` | checks a data directory before a node opens it |
 //! | `search` | finds stores that lie where no node opens them |
 //! | `space` | measures the disk space that only backups take |
 
 mod archive;
+mod known_stores;
 mod list;
 mod replaced;
 mod restore;
@@ -28,6 +30,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 pub use archive::{verify_archive, write_archive};
+pub use known_stores::copy_known_stores;
 pub use list::{LIST, write_list};
 pub use replaced::{set_merged, unmerged_stores};
 pub use restore::{Restored, restore, restore_archive};

@@ -1,4 +1,4 @@
-//! Keeps track of the stores that restores have replaced, until the node has merged their records.
+//! Keeps track of the stores that restores have replaced, until the node has merged them.
 //!
 //! All replaced stores count, and not only the last: an operator may restore twice before the node starts.
 
@@ -9,7 +9,7 @@ use super::{BackupError, REPLACED, at, sync_directory};
 use crate::data_dir::STORE;
 use crate::rocks::CURRENT;
 
-/// The file in a data directory from the first start on a backup until the records are merged.
+/// The file in a data directory from the first start on a backup until the replaced stores are merged.
 const UNMERGED: &str = "UNMERGED";
 
 /// Records durably that the replaced stores have to be merged, if there are any.
@@ -22,7 +22,7 @@ pub(super) fn set_unmerged(data_dir: &Path) -> Result<(), BackupError> {
     sync_directory(data_dir)
 }
 
-/// Returns the replaced stores whose records the node has yet to merge.
+/// Returns the replaced stores that the node may have yet to merge, beginning with the one that was replaced last.
 ///
 /// # Errors
 /// [`BackupError::File`].
@@ -30,7 +30,7 @@ pub fn unmerged_stores(data_dir: &Path) -> Result<Vec<PathBuf>, BackupError> {
     if data_dir.join(UNMERGED).exists() { replaced_stores(data_dir) } else { Ok(Vec::new()) }
 }
 
-/// Records that they are merged. If that fails, the next start merges them again, which does no harm.
+/// Records that they are merged. If that fails, the next start looks at them again, which does no harm.
 pub fn set_merged(data_dir: &Path) {
     let _ = fs::remove_file(data_dir.join(UNMERGED));
 }
@@ -46,5 +46,6 @@ fn replaced_stores(data_dir: &Path) -> Result<Vec<PathBuf>, BackupError> {
             stores.push(store);
         }
     }
+    stores.sort_by(|one, other| other.cmp(one));
     Ok(stores)
 }

@@ -5,6 +5,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
+use super::known_stores;
 use super::list::{FileList, LIST, Lists};
 use super::replaced::set_unmerged;
 use super::{BackupError, OUTGOING, RESTORING, Report, at, is_backup, stores_in, sync_directory};
@@ -57,6 +58,7 @@ pub fn accept_copy(data_dir: &Path) -> Result<FirstStart, BackupError> {
         // does not exist, so the error is ignored.
         let _ = fs::remove_file(store.join(SYNC_MARK));
         set_unmerged(data_dir)?;
+        known_stores::add_restored(data_dir)?;
     } else {
         not_whole(data_dir, rocks::signs_of_bad_copy(&store))?;
     }
@@ -69,6 +71,8 @@ pub fn accept_copy(data_dir: &Path) -> Result<FirstStart, BackupError> {
             }
         }
     }
+    // Usually there is none. It goes after the list, which would miss it.
+    let _ = fs::remove_file(known_stores::copy_in(data_dir));
     Ok(found)
 }
 

@@ -14,7 +14,7 @@
 //! | `compaction` | removes all deleted contents from the files |
 //! | `records`, `codec` | implements [`Records`](super::Records); their encoding |
 //! | `backup`, `verify` | copies the store at one moment; checks a copy |
-//! | `replaced` | reads the records of a store that a restore has replaced |
+//! | `replaced`, `salvage` | reads a store that a restore has replaced; skips its damaged parts |
 //! | `copies` | recognises a store that was copied in part, or over another |
 //!
 //! **Where reads run.** A record is read on the caller's thread. Nearly all reads find their key in a memtable or the
@@ -36,6 +36,7 @@ mod options;
 mod records;
 mod replaced;
 mod reserve;
+mod salvage;
 mod sync_mark;
 #[cfg(test)]
 mod tests;

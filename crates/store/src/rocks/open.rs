@@ -6,7 +6,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use rocksdb::{DB, DBWithThreadMode, ErrorKind, IteratorMode, Options};
+use rocksdb::{DB, DBRecoveryMode, DBWithThreadMode, ErrorKind, IteratorMode, Options};
 
 use super::database::Database;
 use super::options::{RocksOptions, options, synced};
@@ -74,7 +74,7 @@ pub(super) fn open_read_only(path: &Path, own: &RocksOptions) -> Result<Database
 }
 
 /// Whether the store has a format marker. Fails if that names another format than [`FORMAT`].
-pub(super) fn has_format_marker(path: &Path, database: &Database) -> Result<bool, StoreError> {
+fn has_format_marker(path: &Path, database: &Database) -> Result<bool, StoreError> {
     match database.format().map_err(|error| translate_error(path, &error))? {
         Some(format) if format == FORMAT.to_string().as_bytes() => Ok(true),
         Some(format) => Err(wrong_format(path, &String::from_utf8_lossy(&format))),
@@ -82,8 +82,25 @@ pub(super) fn has_format_marker(path: &Path, database: &Database) -> Result<bool
     }
 }
 
-/// The same, whatever its format.
+/// Opens the store in `path` read-only, without the files and the entries of its logs that are damaged or missing.
+pub(super) fn open_damaged(path: &Path, own: &RocksOptions) -> Result<Database, StoreError> {
+    let database = open_read_only_with(path, own, |options| {
+        options.set_paranoid_checks(false);
+        options.set_wal_recovery_mode(DBRecoveryMode::SkipAnyCorruptedRecord);
+    })?;
+    // The marker may be in a damaged part.
+    match has_format_marker(path, &database) {
+        Err(error @ StoreError::WrongFormat { .. }) => Err(error),
+        Ok(_) | Err(_) => Ok(database),
+    }
+}
+
+/// Opens the store in `path` read-only, whatever its format.
 pub(super) fn open_any_format_read_only(path: &Path, own: &RocksOptions) -> Result<Database, StoreError> {
+    open_read_only_with(path, own, |_| {})
+}
+
+fn open_read_only_with(path: &Path, own: &RocksOptions, adjust: fn(&mut Options)) -> Result<Database, StoreError> {
     if !path.join(CURRENT).exists() {
         let detail = "there is no store".to_owned();
         return Err(StoreError::Open { path: path.to_owned(), detail });
@@ -92,6 +109,7 @@ pub(super) fn open_any_format_read_only(path: &Path, own: &RocksOptions) -> Resu
     let (mut database_options, descriptors) = options(&found, own).map_err(|error| translate_error(path, &error))?;
     database_options.create_if_missing(false);
     database_options.create_missing_column_families(false);
+    adjust(&mut database_options);
     let db = DBWithThreadMode::open_cf_descriptors_read_only(&database_options, path, descriptors, false)
         .map_err(|error| translate_error(path, &error))?;
     Ok(Database::new(db))

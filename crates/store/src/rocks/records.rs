@@ -74,7 +74,7 @@ impl Records for RocksStore {
 }
 
 /// Returns one page of live records.
-pub(super) fn scan(
+fn scan(
     database: &Database,
     prefix: &[u8],
     after: Option<&[u8]>,

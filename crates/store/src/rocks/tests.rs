@@ -8,6 +8,7 @@ mod logs;
 mod lookups;
 mod replaced_directory;
 mod reserve;
+mod salvage;
 mod sweep;
 mod tombstones;
 

@@ -122,3 +122,23 @@ async fn nodes_fall_silent_however_many_chunks_and_mailboxes_have_moved() {
     .await;
     bob_gets_it(&nodes[0]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_that_was_finished_and_released_after_a_backup_outlasts_its_restore() {
+    let data = tempfile::tempdir().unwrap();
+    let start = async || TestNode::named("node", "restored", "", &on_disk(data.path())).await;
+    let restore = async |node: TestNode| {
+        node.stop().await;
+        let mut command = crate::support::process::waystation(&["restore", "half"]);
+        assert!(command.env("RELAY_DATA_DIR", data.path()).output().await.unwrap().status.success());
+        start().await
+    };
+    let node = start().await;
+    upload(node.public, 0..CHUNKS.end / 2).await;
+    printed(node.node().admin, &["backup", "half"]).await;
+    store_for_bob(&node).await;
+    let node = restore(node).await;
+    bob_gets_it(&node).await;
+    assert!(are_empty([&node]));
+    assert!(are_empty([&restore(node).await]));
+}
