@@ -10,6 +10,7 @@ use async_trait::async_trait;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::arrivals::Arrivals;
+use super::last_nodes::LastUsers;
 use super::ledger::{Ledger, Live, LiveRun, Statement, StoreReport, Topic};
 use super::ledger_file::LedgerFile;
 use super::stamp::Stamped;
@@ -24,7 +25,7 @@ use waystation_domain::ids::{Generation, NodeId, NodeRun};
 use waystation_mailbox::MailboxService;
 use waystation_observe::log_limiter;
 use waystation_observe::metrics::Metrics;
-use waystation_observe::problems::{Kind, Problem};
+use waystation_observe::problems::{Kind, Problem, drained};
 use waystation_platform::time;
 use waystation_runtime::drain_state::{DrainState, Phase};
 use waystation_runtime::join_phase::JoinPhase;
@@ -77,6 +78,7 @@ pub struct LossReport {
     /// The dismissed nodes for which this node's store keeps no more tombstones.
     forgotten: BTreeSet<NodeId>,
     dismissed: watch::Sender<BTreeSet<NodeId>>,
+    last_users: LastUsers,
     requests: mpsc::Receiver<Request>,
     disk: Option<Arc<RocksStore>>,
     roll: Arc<RollCall>,
@@ -122,6 +124,7 @@ impl LossReport {
             logged: BTreeMap::new(),
             forgotten: BTreeSet::new(),
             dismissed: watch::Sender::default(),
+            last_users: LastUsers::default(),
             requests,
             disk: stores.disk.clone(),
             roll,
@@ -262,11 +265,12 @@ impl LossReport {
 
     fn report(&mut self, live: &Live, now: Millis) {
         let problems = &self.metrics.problems;
-        let lost = self.ledger.lost_nodes(live, now).into_iter();
-        let lost = lost.map(|(node, blobs)| (node.to_string(), describe_lost(&node, blobs)));
-        let databases = self.roll.seen.absent_databases().into_iter().map(|store| {
-            (store.to_string(), format!("the database {store} has no running node, and its blobs are not delivered"))
+        let drained_nodes = self.ledger.drained_nodes(live);
+        let lost = self.ledger.lost_nodes(live, now).into_iter().map(|(node, has_blobs)| {
+            let has_drained = drained_nodes.contains(&node);
+            (node.to_string(), if has_drained { drained::of_node(&node) } else { describe_lost(&node, has_blobs) })
         });
+        let databases = self.last_users.describe(&self.roll.seen, &self.membership);
         problems.replace(Kind::NodeLost, lost.chain(databases));
         self.dismissed.send_replace(self.ledger.dismissed_nodes(live));
 
