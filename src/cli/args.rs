@@ -97,7 +97,7 @@ pub(super) enum Command {
     },
     /// Restore a backup into the data directory of a stopped node.
     ///
-    /// The backup is verified first. Existing data is moved aside rather than deleted.
+    /// The backup is verified first. Existing data is moved aside, and the node adds it to the backup when it starts.
     Restore(crate::cli::backup::BackupArgs),
     /// Print the SQL that creates or upgrades the tables in PostgreSQL.
     ///
