@@ -20,6 +20,16 @@ use waystation_domain::address::AddressKey;
 /// Printed for a setting without a value.
 const UNSET: &str = "(unset)";
 
+/// The settings that a token may replace for its subject, each with the name of that limit in the token.
+const TOKEN_LIMITS: [(SettingId, &str); 6] = [
+    (SettingId::of("RELAY_SUBJECT_RATE_LIMIT"), "requests_per_minute"),
+    (SettingId::of("RELAY_SUBJECT_MESSAGE_RATE_LIMIT"), "messages_per_minute"),
+    (SettingId::of("RELAY_SUBJECT_MAX_CONNECTIONS"), "connections"),
+    (SettingId::of("RELAY_SUBJECT_MAX_STORAGE_BYTES"), "storage_bytes"),
+    (SettingId::of("RELAY_TURN_USER_MAX_ALLOCATIONS"), "turn_allocations"),
+    (SettingId::of("RELAY_TURN_USER_RATE"), "turn_bytes_per_second"),
+];
+
 /// A reason to refuse a client.
 pub trait Refusal {
     /// The value of the metric label `reason`.
@@ -94,6 +104,8 @@ pub struct RefusalLog {
     reached: Vec<AtomicBool>,
     /// The value of each setting, as lines show it.
     values: ArcSwapOption<Vec<String>>,
+    /// Whether the node admits clients by tokens, which may have limits of their own.
+    has_tokens: AtomicBool,
     lines: Mutex<Lines>,
 }
 
@@ -110,6 +122,7 @@ impl Default for RefusalLog {
             refused: SETTINGS.iter().map(|_| AtomicU64::default()).collect(),
             reached: SETTINGS.iter().map(|_| AtomicBool::default()).collect(),
             values: ArcSwapOption::empty(),
+            has_tokens: AtomicBool::default(),
             lines: Mutex::new(Lines { limiter: LogLimiter::once_a_minute(), waiting: HashMap::new() }),
         }
     }
@@ -119,6 +132,7 @@ impl RefusalLog {
     /// Starts the log, with the values of this configuration. Without it refusals are only counted, as on ports whose
     /// limits are no settings.
     pub fn set_values(&self, config: &Config) {
+        self.has_tokens.store(config.auth.is_some(), Ordering::Relaxed);
         self.values.store(Some(Arc::new(SETTINGS.iter().map(|setting| value(config, setting.name)).collect())));
     }
 
@@ -151,11 +165,18 @@ impl RefusalLog {
         if let Some((refused, address)) = self.next_line(settings, address, now) {
             tracing::warn!(
                 setting = text(settings, values),
+                unless_the_token_sets = self.token_limit(settings),
                 refused,
                 address = address.map(tracing::field::display),
                 "refused clients because of a setting: change it only if you want to allow what they tried"
             );
         }
+    }
+
+    /// Returns the limit by which a client's token may have replaced these settings.
+    fn token_limit(&self, settings: &[SettingId]) -> Option<&'static str> {
+        let (_, limit) = TOKEN_LIMITS.iter().find(|(setting, _)| settings.first() == Some(setting))?;
+        self.has_tokens.load(Ordering::Relaxed).then_some(*limit)
     }
 
     /// Returns the number of refusals and the address for the next line of a setting, if it may be written at `now`.
@@ -231,6 +252,7 @@ mod tests {
             Peers = "connections", "RELAY_P2P_MAX_CONNECTIONS";
             Relay = "relay_addr", "RELAY_P2P_DIRECTORY_RELAYS";
             Duplicate = "duplicate";
+            Quota = "subject_quota", "RELAY_SUBJECT_MAX_STORAGE_BYTES";
         }
     }
 
@@ -255,6 +277,15 @@ mod tests {
             assert_eq!(line(&config, refusal), expected);
         }
         assert_eq!((Example::Duplicate.label(), Example::Duplicate.settings()), ("duplicate", &[][..]));
+    }
+
+    #[test]
+    fn a_refusal_names_the_limit_by_which_a_token_replaces_its_setting() {
+        let log = RefusalLog::default();
+        assert_eq!(log.token_limit(Example::Quota.settings()), None);
+        log.set_values(&Config::from_pairs([("RELAY_AUTH_SECRET", "0123456789abcdef0123456789abcdef")]).unwrap());
+        assert_eq!(log.token_limit(Example::Quota.settings()), Some("storage_bytes"));
+        assert_eq!(log.token_limit(Example::Connections.settings()), None);
     }
 
     #[test]

@@ -14,8 +14,9 @@ refusals! {
         AddressFull = "address_full", "RELAY_P2P_REGISTRATIONS_BYTES";
         Full = "full", "RELAY_P2P_REGISTRATIONS_BYTES";
         Failed = "failed";
-        /// A discovery is over the rate limit of its address, or no node has answered it.
-        NotDiscovered = "full", "RELAY_P2P_ADDRESS_RATE_LIMIT";
+        DiscoveryRate = "full", "RELAY_P2P_ADDRESS_RATE_LIMIT";
+        /// No node has answered a discovery.
+        NotDiscovered = "full";
         AllNamespaces = "not_authorized", "RELAY_P2P_LIST_ALL_NAMESPACES";
         Cookie = "cookie";
     }
@@ -30,7 +31,7 @@ impl RendezvousRefusal {
             Self::Cookie => Status::InvalidCookie,
             Self::RecordOfOtherPeer | Self::AllNamespaces => Status::NotAuthorized,
             Self::Failed => Status::InternalError,
-            Self::AddressRate | Self::NotDiscovered => Status::Unavailable,
+            Self::AddressRate | Self::DiscoveryRate | Self::NotDiscovered => Status::Unavailable,
             Self::PeerFull | Self::NamespaceFull | Self::AddressFull | Self::Full => Status::Unavailable,
         }
     }

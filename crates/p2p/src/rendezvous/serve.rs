@@ -99,7 +99,7 @@ impl Rendezvous {
             Request::Discover { namespace, limit, cookie } => {
                 let result = match rate {
                     Ok(()) => self.discover(connection, namespace.as_deref(), limit, cookie.as_deref()).await,
-                    Err(_) => Err(RendezvousRefusal::NotDiscovered),
+                    Err(_) => Err(RendezvousRefusal::DiscoveryRate),
                 };
                 Some(result.unwrap_or_else(|refusal| {
                     metrics.refuse(&metrics.p2p.discoveries_refused, &refusal, connection.address);
