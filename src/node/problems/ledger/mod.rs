@@ -308,7 +308,8 @@ impl Ledger {
         for (key, entry) in self.entries.iter().filter(|(key, _)| !live.contains_key(&key.node)) {
             let has_blobs = entry.state != State::Died;
             let lifetime = if has_blobs { self.blob_lifetime } else { DEAD_MEMORY };
-            if entry.is_pending() && now.since(entry.since) < lifetime {
+            // An entry from the file has no time if its run was live then, until this node has joined its cluster.
+            if entry.is_pending() && (entry.since == Millis(0) || now.since(entry.since) < lifetime) {
                 *lost.entry(key.node.clone()).or_default() |= has_blobs;
             }
         }
