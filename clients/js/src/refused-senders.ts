@@ -73,7 +73,7 @@ export class RefusedSenders {
     if ((verdict === true && !connection.offer.hasPush) || (verdict === "refuse" && !blobId) || !this.#mayAsk()) return;
     this.#told.set(sender, verdict);
     const request = {
-      refuse: { type: "RefuseSender", blob_id: blobId, sender_id: sender },
+      refuse: { type: "RefuseSender", blob_id: blobId, sender_id: sender, whole_user: true },
       true: { type: "MuteSender", sender_id: sender },
       false: { type: "AllowSender", id: sender },
     }[`${verdict}` as const];

@@ -26,6 +26,8 @@ const REQUEST_ID: &str = "request";
 pub enum Request {
     /// Refuses the sender of a waiting blob. The id is that sender's, if the blob could be decrypted.
     Refuse(BlobId, Option<ClientId>),
+    /// Like [`Self::Refuse`], but if the sender had a token, it refuses all keys of that user.
+    RefuseUser(BlobId, Option<ClientId>),
     /// Undoes the refusal that has this id in the list, or this id of a sender.
     Allow(String),
     /// Lists the refused senders.
@@ -35,9 +37,10 @@ pub enum Request {
 impl Request {
     fn payload(&self) -> ClientPayload<'_> {
         match self {
-            Self::Refuse(blob, from) => ClientPayload::RefuseSender(RefuseSender {
+            Self::Refuse(blob, from) | Self::RefuseUser(blob, from) => ClientPayload::RefuseSender(RefuseSender {
                 blob_id: blob.to_string().into(),
                 sender_id: from.map(|from| from.to_string().into()),
+                whole_user: matches!(self, Self::RefuseUser(..)),
             }),
             Self::Allow(id) => ClientPayload::AllowSender(AllowSender { id: id.into() }),
             Self::List => ClientPayload::ListRefusedSenders(ListRefusedSenders {}),

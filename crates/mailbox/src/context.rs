@@ -1,5 +1,6 @@
 //! Settings, clock, metrics, tasks and cluster that all parts of the service share.
 
+use std::fmt::Display;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,6 +20,7 @@ use waystation_domain::fair_share;
 use waystation_domain::mailbox::{Quota, Usage};
 use waystation_observe::log_limiter::LogLimiter;
 use waystation_observe::metrics::Metrics;
+use waystation_observe::problems::Kind;
 use waystation_platform::steady_clock::SteadyClock;
 use waystation_platform::time;
 use waystation_runtime::alarm::Alarm;
@@ -221,6 +223,11 @@ impl Context {
         if let Some(left_out) = self.log.lock().pass(work, Instant::now()) {
             tracing::error!(%error, work, left_out, "mailbox store operation failed");
         }
+    }
+
+    /// Raises a problem because a `limit` costs messages and their clients cannot be told.
+    pub fn report_drop(&self, limit: &str, detail: impl Display) {
+        self.metrics.problems.raise(Kind::LimitReached, limit, detail);
     }
 
     /// Converts the error from storing a client's record into a refusal. Logs the error unless the disk is merely full.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use futures::future::{BoxFuture, Shared, ready};
+use futures::future::{BoxFuture, Shared};
 use hex::FromHex;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -21,6 +21,7 @@ use waystation_domain::mailbox::MailboxKey;
 use waystation_domain::principal::{Kind, Principal};
 use waystation_runtime::hash::{HashMap, HashSet};
 use waystation_store::Records;
+use waystation_wire::vauchi::handshake::is_id;
 
 /// The most mailboxes that are remembered as bound, which take about 4 MiB. A forgotten one costs a read of the store.
 const MAX_REMEMBERED: usize = 200_000;
@@ -49,28 +50,47 @@ impl Recipients {
         Arc::new(Self { context, access, records, state: Mutex::default() })
     }
 
+    /// Fails if nobody could get a blob for `id`. No handshake can open a mailbox whose name is not an id.
+    pub fn check(&self, id: &str) -> Result<(), BlobRefusal> {
+        if !is_id(id) {
+            return Err(BlobRefusal::Name);
+        }
+        if self.is_gone(id) { Err(BlobRefusal::RecipientGone) } else { Ok(()) }
+    }
+
     /// Whether `id` is a key that is blocked without an end. A routing token is never gone, because the operator can
     /// give it to a new key, along with its mail.
-    pub fn is_gone(&self, id: &str) -> bool {
+    fn is_gone(&self, id: &str) -> bool {
         let blocks = self.context.cluster.blocklist();
         !blocks.is_empty() && <[u8; 32]>::from_hex(id).is_ok_and(|key| blocks.has_key_for_good(&key))
     }
 
-    /// Starts to bind the mailbox of the key `id`, unless that is known to be done. The work goes on in the background,
-    /// so that the members of a new group are bound side by side.
-    pub fn bind(self: &Arc<Self>, id: &str, mailbox: MailboxKey) -> Option<Binding> {
+    /// Whether this node remembers that a mailbox is bound.
+    pub fn is_known_as_bound(&self, mailbox: MailboxKey) -> bool {
+        self.state.lock().bound.contains(&half_of(mailbox))
+    }
+
+    /// Whether this node's store has bound the mailbox of a key.
+    pub async fn is_bound(&self, key: [u8; 32], mailbox: MailboxKey) -> Result<bool, BlobRefusal> {
+        if self.is_known_as_bound(mailbox) {
+            return Ok(true);
+        }
+        let owner = self.context.cluster.claims.key_here(&Principal::mailbox_client(&hex::encode(key))).await;
+        let is_bound = owner.map_err(|error| self.context.record_refused("recipient", &error))?.is_some();
+        if is_bound {
+            self.state.lock().remember(mailbox);
+        }
+        Ok(is_bound)
+    }
+
+    /// Binds the mailbox of a key. The work goes on in the background, and all blobs for that key share it.
+    pub fn bind(self: &Arc<Self>, key: [u8; 32], mailbox: MailboxKey) -> Binding {
         let mut state = self.state.lock();
-        if state.bound.contains(&half_of(mailbox)) {
-            return None;
-        }
         if let Some(binding) = state.pending.get(&mailbox) {
-            return Some(binding.clone());
+            return binding.clone();
         }
-        // A proof is accepted only for an id in lower case.
-        let Some(key) = <[u8; 32]>::from_hex(id).ok().filter(|key| hex::encode(key) == id) else {
-            return Some(ready(Err(BlobRefusal::Name)).boxed().shared());
-        };
-        let (this, (done, result)) = (self.clone(), oneshot::channel());
+        let this = self.clone();
+        let (done, result) = oneshot::channel();
         let binding = result.map(|result| result.unwrap_or(Err(BlobRefusal::Draining))).boxed().shared();
         state.pending.insert(mailbox, binding.clone());
         drop(state);
@@ -80,15 +100,12 @@ impl Recipients {
             // Nobody listens if the sender has been refused for another reason.
             let _ = done.send(result);
         });
-        Some(binding)
+        binding
     }
 
     async fn bind_now(&self, key: [u8; 32]) -> Result<(), BlobRefusal> {
         let (claims, id) = (&self.context.cluster.claims, hex::encode(key));
         let name = Principal::mailbox_client(&id);
-        if claims.key_here(&name).await.map_err(|error| self.context.record_refused("recipient", &error))?.is_some() {
-            return Ok(());
-        }
         let is_claimed = async |name: &Principal| {
             self.access.is_claimed(name, OWNER_TIMEOUT).await.ok_or(BlobRefusal::AccessUnknown)
         };
@@ -115,10 +132,16 @@ impl Recipients {
 impl State {
     fn end(&mut self, mailbox: MailboxKey, is_bound: bool) {
         self.pending.remove(&mailbox);
+        if is_bound {
+            self.remember(mailbox);
+        }
+    }
+
+    fn remember(&mut self, mailbox: MailboxKey) {
         if self.bound.len() >= MAX_REMEMBERED {
             self.bound.clear();
         }
-        self.bound.extend(is_bound.then(|| half_of(mailbox)));
+        self.bound.insert(half_of(mailbox));
     }
 }
 

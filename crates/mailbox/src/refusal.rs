@@ -11,7 +11,7 @@ use waystation_wire::vauchi::proof::ProofError;
 refusals! {
     /// A reason to close a connection before it has a session.
     pub enum HandshakeRefusal {
-        Timeout = "timeout";
+        Timeout = "timeout", "RELAY_HANDSHAKE_TIMEOUT_SECS";
         Text = "text";
         NoiseRequired = "not_sealed", "RELAY_REQUIRE_NOISE_ENCRYPTION";
         /// The Noise handshake has failed.
@@ -54,6 +54,7 @@ refusals! {
         Hash = "hash";
         /// The type of the payload is unknown, or not expected after the handshake.
         Unexpected = "ignored";
+        PushOff = "ignored", "RELAY_WEB_PUSH_CONTACT";
     }
 }
 
@@ -78,6 +79,8 @@ refusals! {
         ProofSize = "proof_size";
         AttachmentSize = "attachment_size", "RELAY_MAX_ATTACHMENT_BYTES";
         AttachmentsOff = "attachments_off", "RELAY_MAX_ATTACHMENT_BYTES";
+        /// An attachment has too many chunks, or one that is too large.
+        ChunkSize = "attachment_size";
         /// A multicast or an attachment has too many recipients.
         Recipients = "recipients";
         /// The blob before this one in its chain was not stored.
@@ -85,9 +88,16 @@ refusals! {
         /// The session has not proved the key that owns the mailbox, the devices or the recovery proof.
         Unproven = "unproven";
         TooManyDevices = "devices";
-        MailboxFull = "mailbox_full",
-            "RELAY_MAX_BLOBS_PER_USER", "RELAY_MAX_STORAGE_PER_USER", "RELAY_MAX_MESSAGES_PER_DEVICE";
+        MailboxBlobs = "mailbox_full", "RELAY_MAX_BLOBS_PER_USER";
+        MailboxBytes = "mailbox_full", "RELAY_MAX_STORAGE_PER_USER";
+        DeviceMessages = "mailbox_full", "RELAY_MAX_MESSAGES_PER_DEVICE";
+        /// The store has found the mailbox full, and the counts have changed since.
+        MailboxFull = "mailbox_full", "RELAY_MAX_BLOBS_PER_USER", "RELAY_MAX_STORAGE_PER_USER";
         SenderShare = "sender_share", "RELAY_MAX_SENDER_SHARE";
+        /// The mailbox is nearly full, and this sender already has more blobs in it than are left.
+        LastBlobs = "sender_share", "RELAY_MAX_BLOBS_PER_USER";
+        /// The mailbox is nearly full, and this sender already has more bytes in it than are left.
+        LastBytes = "sender_share", "RELAY_MAX_STORAGE_PER_USER";
         StoreFull = "store_full", "RELAY_MAX_STORAGE_BYTES";
         /// The store is nearly full, and this sender already uses more space than is left.
         FairShare = "fair_share", "RELAY_FAIR_SHARING", "RELAY_MAX_STORAGE_BYTES";
@@ -97,17 +107,20 @@ refusals! {
         DiskFull = "disk_full";
         StoreFailed = "store";
         Overloaded = "overloaded";
-        /// The client cannot be told to retry, and no more of its requests may wait for their rate.
-        TooManyWaiting = "too_many_waiting", "RELAY_RATE_LIMIT";
-        /// A query names too many recovery proofs, or those that it finds do not fit into a frame.
+        /// The client cannot be told to retry, and no more of its requests may wait for their rate. The setting
+        /// varies, and is reported with the dropped request.
+        TooManyWaiting = "too_many_waiting";
+        /// A query names too many recovery proofs, or those that it finds do not fit into a Noise message.
         QuerySize = "query_size";
+        /// The proofs that a query finds do not fit into the send queue.
+        ResponseSize = "query_size", "RELAY_SEND_QUEUE_BYTES";
         /// The blob was written to a key, but another client has bound that id as its routing token.
         NotAKey = "not_a_key";
         /// No node could say which key owns the name of the session, or of the recipient.
         AccessUnknown = "access_unknown";
         /// A store has not confirmed a purge, and the purge cannot be recorded for later because there are too many
         /// records.
-        PurgeNotKept = "purges_kept";
+        PurgeNotKept = "purges_kept", "RELAY_MAX_STORAGE_BYTES";
         /// A blob was posted by HTTP, but the relay accepts only connections that use Noise.
         NoiseRequired = "not_sealed", "RELAY_REQUIRE_NOISE_ENCRYPTION";
         /// A blob was posted by HTTP while the node is draining.
@@ -164,7 +177,7 @@ impl From<FrameRefusal> for Reason {
             Why::Text | Why::Undecryptable | Why::Malformed | Why::Hash => Self::Malformed,
             Why::Oversize => Self::TooLarge,
             Why::Identity => Self::NotOwner,
-            Why::Unexpected => Self::Unsupported,
+            Why::Unexpected | Why::PushOff => Self::Unsupported,
         }
     }
 }
@@ -182,13 +195,13 @@ impl From<BlobRefusal> for Reason {
             Why::Anonymous => Self::Anonymous,
             Why::TooManyRefused => Self::TooManyRefused,
             Why::Size | Why::RevocationSize | Why::ProofSize | Why::QuerySize => Self::TooLarge,
-            Why::Recipients | Why::AttachmentSize => Self::TooLarge,
+            Why::Recipients | Why::AttachmentSize | Why::ChunkSize | Why::ResponseSize => Self::TooLarge,
             Why::AttachmentsOff => Self::Unsupported,
             Why::OutOfOrder => Self::OutOfOrder,
             Why::Unproven => Self::NotOwner,
             Why::TooManyDevices => Self::TooManyDevices,
-            Why::MailboxFull => Self::MailboxFull,
-            Why::SenderShare => Self::SenderShare,
+            Why::MailboxFull | Why::MailboxBlobs | Why::MailboxBytes | Why::DeviceMessages => Self::MailboxFull,
+            Why::SenderShare | Why::LastBlobs | Why::LastBytes => Self::SenderShare,
             Why::SubjectQuota => Self::SubjectQuota,
             Why::RecipientGone => Self::RecipientGone,
             Why::StoreFull | Why::FairShare | Why::DiskFull => Self::NodeFull,

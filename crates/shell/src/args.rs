@@ -135,6 +135,9 @@ pub struct ReceiveArgs {
     /// a waiting message can be refused, and the command exits with code 1 if there is none
     #[arg(long, value_name = "WHOM", value_delimiter = ',', value_parser = refuse)]
     pub(super) refuse: Vec<Refuse>,
+    /// With --refuse, also refuse all other keys that send with a token of the same user
+    #[arg(long, requires = "refuse")]
+    pub(super) whole_user: bool,
     /// List the refused senders instead of receiving
     #[arg(long, conflicts_with_all = RECEIVING)]
     pub(super) list_refused: bool,

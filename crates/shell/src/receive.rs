@@ -79,6 +79,7 @@ pub fn receive(arguments: ReceiveArgs, environment: &Environment) -> Result<(), 
         reply,
         discard,
         refuse,
+        whole_user,
         list_refused,
         allow,
         relay,
@@ -102,7 +103,7 @@ pub fn receive(arguments: ReceiveArgs, environment: &Environment) -> Result<(), 
     let left_behind = block_on_one_worker(async {
         let client = Client::new(identity, options);
         let mut inbox = client.inbox_for(wanted(senders, &refuse));
-        let refusing = Refusing::new(refuse, follow, &mut inbox);
+        let refusing = Refusing::new(refuse, follow, &mut inbox).of_whole_users(whole_user);
         let mut receiver = Receiver {
             client: client.clone(),
             inbox,
@@ -213,7 +214,7 @@ impl Receiver {
 
     async fn handle(&mut self, event: Event) -> anyhow::Result<()> {
         match event {
-            Event::Answer((Request::Refuse(blob, from), result)) => {
+            Event::Answer((Request::Refuse(blob, from) | Request::RefuseUser(blob, from), result)) => {
                 if let Some(failure) = self.refusing.answered(&mut self.inbox, blob, from, result.err()) {
                     self.leave_behind(failure);
                 }

@@ -23,6 +23,8 @@ const MAX_ROUNDS: u32 = 8;
 /// The refusals of one run of `receive --refuse`.
 pub(super) struct Refusing {
     wanted: Vec<Refuse>,
+    /// Whether a refusal covers all keys of the sender's user.
+    whole_user: bool,
     /// The senders whose refusal is unanswered. `None` stands for the sender of an unreadable blob.
     pending: HashSet<Option<ClientId>>,
     /// The wishes that have neither led to a refusal nor been reported as failed.
@@ -61,6 +63,7 @@ impl Refusing {
             // For a follower, the other wishes are rules for whoever may come.
             unmatched: wanted.iter().copied().filter(|refuse| is_sender(refuse) || !follows).collect(),
             wanted,
+            whole_user: false,
             pending: HashSet::new(),
             failure: None,
             left: 0,
@@ -69,6 +72,10 @@ impl Refusing {
             has_passed_over: false,
             has_failed: false,
         }
+    }
+
+    pub(super) fn of_whole_users(self, whole_user: bool) -> Self {
+        Self { whole_user, ..self }
     }
 
     /// Takes the list of the senders who were refused before this run.
@@ -85,7 +92,7 @@ impl Refusing {
         let has_room =
             self.pending.len() < MAX_PENDING || from.is_some_and(|id| self.wanted.contains(&Refuse::Sender(id)));
         if is_named && !self.has_failed && has_room && self.pending.insert(from) {
-            inbox.ask(Request::Refuse(blob, from));
+            inbox.ask(if self.whole_user { Request::RefuseUser(blob, from) } else { Request::Refuse(blob, from) });
         } else if is_named && !self.has_failed && from.is_none() && self.rounds_left > Some(0) {
             self.left += 1;
         } else if is_named {

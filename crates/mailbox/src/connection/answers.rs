@@ -13,6 +13,7 @@ use super::{Connections, Request};
 use crate::MAX_NAME_BYTES;
 use crate::refusal::{BlobRefusal, FrameRefusal};
 use crate::session::{MailboxKind, Outcome, Pipeline, Session, acknowledgment, frame, frame_as};
+use waystation_observe::refusals::Refusal;
 use waystation_security::limiter::ConnectionLimiter;
 use waystation_wire::vauchi::extensions::{Failure, Reason};
 use waystation_wire::vauchi::incoming::Salvaged;
@@ -69,6 +70,8 @@ impl Connections {
         metrics.mailbox.rejected.inc();
         if request.session.wants_answers() {
             request.fail_with(Reason::from(why).into());
+        } else if why == FrameRefusal::Oversize {
+            self.report_untold(&why);
         }
     }
 
@@ -120,7 +123,19 @@ impl Connections {
 
     /// Counts a request that has failed, and returns the answer `Failed`.
     pub(super) fn failed(&self, session: &Session, id: &str, why: BlobRefusal) -> Outcome {
+        // Vauchi's client leaves without reading its answers, and does not send the message again.
+        if !session.wants_answers() && session.channel.outbox.is_closed() {
+            self.report_untold(&why);
+        }
         refusal_for(session, id, self.count_failure(why))
+    }
+
+    /// Raises a problem if a setting is behind a refusal of which its client does not learn.
+    fn report_untold(&self, why: &dyn Refusal) {
+        if let Some(setting) = why.settings().first().map(|setting| setting.name()) {
+            let detail = format_args!("messages are dropped because of {setting}, and their senders cannot be told");
+            self.context.report_drop(setting, detail);
+        }
     }
 
     /// Counts a failed request in the metrics, and returns the reason to give to its client.

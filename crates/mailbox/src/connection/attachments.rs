@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::Instant;
 
 use super::answers::refusal_with_reason;
+use super::blobs::PutOptions;
 use super::{Connections, Request};
 use crate::attachments::{MAX_RECIPIENTS, Manifest, blob};
 use crate::purges::{PurgeError, Subject};
@@ -53,7 +53,10 @@ impl Connections {
             // The earlier chunks may be in other stores, so they are taken to be as large as this one. The quota stops
             // a sender whose chunks get ever smaller, and has a margin for the overhead of each chunk.
             let data = ciphertext.len().saturating_sub(CHUNK_OVERHEAD) as u64;
-            if ciphertext.len() > MAX_CHUNK_BYTES || index >= MAX_CHUNKS || (index + 1) * data > limit {
+            if ciphertext.len() > MAX_CHUNK_BYTES || index >= MAX_CHUNKS {
+                return Err(BlobRefusal::ChunkSize);
+            }
+            if (index + 1) * data > limit {
                 return Err(BlobRefusal::AttachmentSize);
             }
             let quota = limit + limit / 16 + MAX_CHUNK_BYTES as u64;
@@ -105,8 +108,9 @@ impl Connections {
         turn: Turn,
     ) -> Result<(), BlobRefusal> {
         let quota = Quota { bytes, total_bytes: self.context.quota().total_bytes, ..Quota::UNLIMITED };
-        let stored = match self.put(session.who.origin(), blob, false, quota, Instant::now(), turn).await {
-            Err(BlobRefusal::MailboxFull) => return Err(BlobRefusal::AttachmentSize),
+        let options = PutOptions { wakes: false, ..PutOptions::new(quota) };
+        let stored = match self.put(session.who.origin(), blob, options, turn).await {
+            Err(BlobRefusal::MailboxFull | BlobRefusal::MailboxBytes) => return Err(BlobRefusal::AttachmentSize),
             // Nothing is stored if the blob has a tombstone.
             put => put?.ok_or(BlobRefusal::NotFound)?,
         };

@@ -9,23 +9,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::binding::UnboundKey;
+use super::names::{lower_case, message_key};
 use super::room::Wanted;
 use super::{Connections, Request};
 use crate::MAX_NAME_BYTES;
 use crate::local_store::{BlobHeader, Receipt};
-use crate::recipients::Binding;
 use crate::refusal::BlobRefusal;
 use crate::refused_senders::Verdict;
-use crate::session::{
-    Announcement, Chained, Inline, Origin, Outcome, Session, Stored, Turn, acknowledgment, random_id,
-};
+use crate::session::{Announcement, Chained, Inline, Origin, Outcome, Session, Stored, Turn, acknowledgment};
 use crate::span::{self, Timer};
 use waystation_cluster::index::Topic;
-use waystation_domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, charge};
+use waystation_domain::mailbox::{BlobPosition, MailboxKey, Quota, charge};
 use waystation_store::{MAX_TOMBSTONES, NewBlob, Put, StoredBlob};
-use waystation_wire::vauchi::handshake::is_id;
 use waystation_wire::vauchi::incoming::Incoming as Message;
-use waystation_wire::vauchi::payload::{AccountRevoked, EncryptedUpdate, Status};
+use waystation_wire::vauchi::payload::{AccountRevoked, Chain, EncryptedUpdate, Status};
 
 /// Maximum size of the frame of an account revocation, in bytes. Shipped clients send 400. The stored blob may be four
 /// times as long as the frame, because the message is encoded again.
@@ -35,29 +33,46 @@ const MAX_REVOCATION_BYTES: usize = 16 << 10;
 pub(super) struct Upload {
     pub id: Arc<str>,
     pub blob: NewBlob,
-    wakes: bool,
-    quota: Quota,
-    begun: Instant,
+    /// What a retry has in common with the blob, if that is not its body.
+    contents: Option<Vec<u8>>,
+    options: PutOptions,
     chained: Option<Chained>,
-    /// Whether the recipient's key is blocked for good.
-    is_gone: bool,
-    /// The binding of the recipient's key, if the blob has to wait for it.
-    binding: Option<Binding>,
+    /// Why nobody could get the blob.
+    refusal: Option<BlobRefusal>,
+}
+
+/// How a blob is to be stored.
+pub(super) struct PutOptions {
+    pub quota: Quota,
+    /// Whether the blob may cause a push.
+    pub wakes: bool,
+    /// When the blob has arrived.
+    pub begun: Instant,
+    /// The recipient's key, if its mailbox may have to be bound first.
+    pub unbound: Option<Box<UnboundKey>>,
+}
+
+impl PutOptions {
+    pub fn new(quota: Quota) -> Self {
+        Self { quota, wakes: true, begun: Instant::now(), unbound: None }
+    }
 }
 
 impl Connections {
-    /// Prepares the blob of a request, and starts to bind its recipient if the client writes to keys.
+    /// Prepares the blob of a request. `prefix_bytes` will be added to its body before it is stored.
     pub(super) fn upload(
-        &self,
+        self: &Arc<Self>,
         request: &Request<'_>,
         update: EncryptedUpdate<'_>,
+        prefix_bytes: usize,
         quota: Quota,
         chained: Option<Chained>,
     ) -> Upload {
         let Request { session, id, .. } = *request;
+        let recipient = lower_case(&update.recipient_id);
         let blob = NewBlob {
-            mailbox: MailboxKey::blobs(&update.recipient_id),
-            message: message_key(&session.who.routing_id, &update.recipient_id, id),
+            mailbox: MailboxKey::blobs(&recipient),
+            message: message_key(&session.who.routing_id, &recipient, id),
             rank: 0,
             from: session.sender,
             header: BlobHeader::encode(update.sender_id.as_deref().unwrap_or_default()),
@@ -65,12 +80,19 @@ impl Connections {
             body: update.ciphertext,
             lifetime: update.ttl_secs.map(|seconds| Duration::from_secs(seconds.get())),
         };
-        let is_gone = self.recipients.is_gone(&update.recipient_id);
-        let binding = (session.who.to_keys && !is_gone)
-            .then(|| self.recipients.bind(&update.recipient_id, blob.mailbox))
-            .flatten();
-        let wakes = update.wake.unwrap_or(true);
-        Upload { id: id.into(), blob, wakes, quota, begun: Instant::now(), chained, is_gone, binding }
+        let refusal = self.recipients.check(&recipient).err();
+        let mut options = PutOptions { wakes: update.wake.unwrap_or(true), ..PutOptions::new(quota) };
+        if session.who.to_keys && refusal.is_none() {
+            options.unbound = self.unbound_key(&recipient, blob.mailbox);
+        }
+        // A blob that continues a chain may be refused for the sake of its predecessor.
+        if let Some(unbound) = options.unbound.as_mut().filter(|_| update.chain != Some(Chain::Continue)) {
+            let charge = charge(prefix_bytes + blob.body.len());
+            let wanted =
+                Wanted { origin: session.who.origin(), sender: blob.from, mailbox: blob.mailbox, charge, quota };
+            self.bind_early(unbound, wanted);
+        }
+        Upload { id: id.into(), blob, contents: None, options, chained, refusal }
     }
 
     /// Handles an `EncryptedUpdate`, the message with which a client sends one blob.
@@ -80,11 +102,10 @@ impl Connections {
         update: EncryptedUpdate<'_>,
         chained: Option<Chained>,
     ) {
-        let sender_id = update.sender_id.as_deref().unwrap_or_default();
-        if update.recipient_id.len() > MAX_NAME_BYTES || sender_id.len() > MAX_NAME_BYTES {
+        if update.sender_id.as_ref().is_some_and(|id| id.len() > MAX_NAME_BYTES) {
             return self.refuse(request, BlobRefusal::Name);
         }
-        let upload = self.upload(&request, update, self.context.quota(), chained);
+        let upload = self.upload(&request, update, 0, self.context.quota(), chained);
         self.store(request, upload);
     }
 
@@ -95,7 +116,7 @@ impl Connections {
         message: &Message<'_>,
         revoked: &AccountRevoked<'_>,
     ) {
-        if !is_id(&revoked.recipient_id) || revoked.sender_id.len() > MAX_NAME_BYTES {
+        if revoked.sender_id.len() > MAX_NAME_BYTES {
             return self.refuse(request, BlobRefusal::Name);
         }
         if request.bytes > MAX_REVOCATION_BYTES {
@@ -105,8 +126,11 @@ impl Connections {
         let sender_id = Some(revoked.sender_id.clone());
         let update = EncryptedUpdate { recipient_id, sender_id, ciphertext: message.encode(), ..Default::default() };
         let quota = Quota { bytes: None, sender_bytes: None, ..self.context.quota() };
-        let mut upload = self.upload(&request, update, quota, None);
+        let mut upload = self.upload(&request, update, 0, quota, None);
         upload.blob.receipt = Bytes::new();
+        // The body has the time of the frame too, which may be another in a retry.
+        upload.contents =
+            Some([&revoked.timestamp.to_be_bytes(), &revoked.signature[..], revoked.sender_id.as_bytes()].concat());
         self.store(request, upload);
     }
 
@@ -123,16 +147,11 @@ impl Connections {
     /// stored. The caller must have called [`Session::hold_receipts`] for the blob.
     pub(super) async fn store_in_turn(&self, session: &Session, mut upload: Upload, turn: Turn) -> Outcome {
         let turn = turn.in_chain(upload.chained.as_ref());
-        let mut put = if upload.is_gone {
-            Err(BlobRefusal::RecipientGone)
-        } else if let Err(why) = turn.check_chain() {
-            Err(why)
-        } else if let Some(binding) = upload.binding.take()
-            && let Err(why) = turn.prepare(binding).await
-        {
-            Err(why)
-        } else {
-            self.put(session.who.origin(), upload.blob, upload.wakes, upload.quota, upload.begun, turn).await
+        let contents = upload.contents.as_deref().unwrap_or(&upload.blob.body);
+        upload.blob.message = self.key_with_contents(upload.blob.message, &upload.id, contents);
+        let mut put = match upload.refusal.or_else(|| turn.check_chain().err()) {
+            Some(why) => Err(why),
+            None => self.put(session.who.origin(), upload.blob, upload.options, turn).await,
         };
         if let Ok(Some(Announcement { inline: Some(inline), .. })) = &mut put {
             inline.is_for_key = session.who.to_keys;
@@ -170,12 +189,11 @@ impl Connections {
         &self,
         origin: Origin,
         blob: NewBlob,
-        mut wakes: bool,
-        quota: Quota,
-        begun: Instant,
+        options: PutOptions,
         turn: Turn,
     ) -> Result<Stored, BlobRefusal> {
         let NewBlob { mailbox, rank, lifetime, .. } = blob;
+        let PutOptions { quota, mut wakes, begun, unbound } = options;
         if self.refused.may_refuse(&blob, &origin) {
             match turn.prepare(Box::pin(self.refused.verdict(&blob, &origin))).await {
                 Verdict::Allowed => {}
@@ -198,6 +216,9 @@ impl Connections {
             turn.prepare(sweep).await;
         }
         let wanted = Wanted { origin, sender: blob.from, mailbox, charge: charge(blob.body.len()), quota };
+        if let Some(unbound) = unbound {
+            turn.prepare(Box::pin(self.bind_in_turn(*unbound, &wanted, &turn))).await?;
+        }
         let put = self.room.put(&wanted, &blob, turn).await;
         if let Some(timer) = timer {
             span::store(timer, &blob.body, put.as_ref().map(|(put, _)| *put).map_err(|why| *why));
@@ -233,9 +254,4 @@ impl Connections {
             (Put::Refused(full), _) => Err(full.into()),
         }
     }
-}
-
-/// Returns the key that identifies repeats of a message. A message without an id is never a repeat.
-pub(super) fn message_key(sender: &str, recipient: &str, id: &str) -> MessageKey {
-    if id.is_empty() { MessageKey::of(sender, recipient, &random_id()) } else { MessageKey::of(sender, recipient, id) }
 }

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::time::Instant;
 
-use super::blobs::message_key;
+use super::blobs::PutOptions;
+use super::names::message_key;
 use super::{Connections, Request};
 use crate::MAX_NAME_BYTES;
 use crate::local_store::DeviceHeader;
@@ -14,22 +14,24 @@ use crate::session::{Announcement, MailboxKind, Session};
 use waystation_domain::mailbox::{MailboxKey, Quota};
 use waystation_observe::work::Work;
 use waystation_store::NewBlob;
+use waystation_wire::vauchi::handshake::is_id;
 use waystation_wire::vauchi::payload::DeviceSyncMessage;
 
 impl Connections {
     /// Stores a message for another device of the connection's client.
     pub(super) fn device_message(self: &Arc<Self>, request: Request<'_>, message: DeviceSyncMessage<'_>) {
         let client = &request.session.who.client_id;
-        if message.identity_id != *client {
+        if !message.identity_id.eq_ignore_ascii_case(client) {
             return self.ignore(request, FrameRefusal::Identity);
         }
-        if message.target_device_id.len() > MAX_NAME_BYTES || message.sender_device_id.len() > MAX_NAME_BYTES {
+        if !is_id(&message.target_device_id) || message.sender_device_id.len() > MAX_NAME_BYTES {
             return self.refuse(request, BlobRefusal::Name);
         }
-        let device = message.target_device_id.to_string();
+        let device = message.target_device_id.to_ascii_lowercase();
+        let contents = [&message.version.to_be_bytes(), &message.encrypted_payload[..]].concat();
         let blob = NewBlob {
             mailbox: MailboxKey::device(client, &device),
-            message: message_key(client, &device, request.id),
+            message: self.key_with_contents(message_key(client, &device, request.id), request.id, &contents),
             rank: message.version,
             from: request.session.sender,
             header: DeviceHeader::encode(&device, &message.sender_device_id),
@@ -41,18 +43,20 @@ impl Connections {
         // told that they are stored.
         let quota = self.context.quota();
         let blobs = [quota.blobs, self.context.terms.load().device_messages].into_iter().flatten().min();
+        let too_many = if blobs == quota.blobs { BlobRefusal::MailboxBlobs } else { BlobRefusal::DeviceMessages };
         // Nobody but the client itself sends to its devices, so no part of the mailbox is kept free for other senders.
         let quota = Quota { blobs, sender_blobs: None, sender_bytes: None, ..quota };
         let this = self.clone();
         let session = request.session.clone();
         let id = request.id.to_owned();
-        let begun = Instant::now();
+        let options = PutOptions::new(quota);
         let turn = request.pipeline.next_turn();
         request.run(false, async move {
             let put = match turn.prepare(this.add_device(&session, &device)).await {
-                Ok(()) => this.put(session.who.origin(), blob, true, quota, begun, turn).await,
+                Ok(()) => this.put(session.who.origin(), blob, options, turn).await,
                 Err(why) => Err(why),
             };
+            let put = put.map_err(|why| if why == BlobRefusal::MailboxBlobs { too_many } else { why });
             // A purge may have forgotten the device while its mailbox was still empty.
             if put.is_ok()
                 && let Err(error) = this.store.add_device(&session.who.client_id, &device).await

@@ -5,10 +5,12 @@ mod acks;
 mod address_share;
 mod answers;
 mod attachments;
+mod binding;
 mod blobs;
 mod device_sync;
 mod handshake;
 mod multicast;
+mod names;
 mod overload;
 mod post;
 mod purge;
@@ -68,7 +70,7 @@ use answers::RefusalBudget;
 pub use post::Post;
 use rates::Rates;
 use room::Room;
-use waiting::{Waiting, WaitingRoom};
+use waiting::{Delay, Waiting, WaitingRoom};
 
 /// Protocol state of one client connection.
 pub struct MailboxProtocol {
@@ -275,7 +277,7 @@ impl Request<'_> {
     /// Appends a blob to its mailbox's chain, if the client has chained it. Call this before any check that may refuse
     /// the blob, so that a refusal breaks the chain.
     fn chain(&mut self, recipient_id: &str, place: Option<Chain>) -> Option<Chained> {
-        place.map(|place| self.pipeline.chains.append(MailboxKey::blobs(recipient_id), place))
+        place.map(|place| self.pipeline.chains.append(MailboxKey::blobs(&names::lower_case(recipient_id)), place))
     }
 
     /// Adds the request to the connection's pipeline. With `exclusive`, no other request runs beside it.
@@ -347,19 +349,19 @@ impl Connections {
     }
 
     /// Decodes a frame and adds its request to the connection's pipeline. The pipeline later yields the request's
-    /// outcome, which goes to [`Self::answer`]. Returns a time instead if the frame has to [wait](waiting) so long.
+    /// outcome, which goes to [`Self::answer`]. Returns a delay instead if the frame has to [wait](waiting).
     fn handle(
         self: &Arc<Self>,
         session: &Arc<Session>,
         pipeline: &mut Pipeline,
         frame: &Bytes,
         retry_after: Option<Duration>,
-    ) -> Option<Duration> {
+    ) -> Option<Delay> {
         match self.decode(session, frame) {
             Ok(message) => {
-                let wait = self.time_to_wait(session, frame.len(), &message.payload);
-                if wait.is_some() {
-                    return wait;
+                let delay = self.delay_of(session, frame.len(), &message.payload);
+                if delay.is_some() {
+                    return delay;
                 }
                 self.dispatch(session, pipeline, message, frame.len(), retry_after);
             }
@@ -394,7 +396,7 @@ impl Connections {
                 return self.shed(request, &message.payload, wait);
             }
             if let Err(limited) = self.rates.check(session, &message.payload) {
-                return request.fail_with(limited);
+                return request.fail_with(limited.into());
             }
         }
         match message.payload {

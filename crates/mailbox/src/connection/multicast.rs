@@ -38,7 +38,7 @@ impl Connections {
         };
         let permits = match self.rates.check_multicast(request.session, copies) {
             Ok(permits) => permits.get() as usize,
-            Err(limited) => return request.fail_with(limited),
+            Err(limited) => return request.fail_with(limited.into()),
         };
         let Request { session, pipeline, throttle, bytes, .. } = request;
         throttle.charge(recipients.len() - 1);
@@ -51,7 +51,7 @@ impl Connections {
             if number > permits
                 && let Err(limited) = self.rates.check_copy(session)
             {
-                request.fail_with(limited);
+                request.fail_with(limited.into());
                 continue;
             }
             let copy = EncryptedUpdate {
@@ -62,7 +62,7 @@ impl Connections {
                 wake: *wake,
                 chain: to.chain,
             };
-            let upload = self.upload(&request, copy, self.context.quota(), chained);
+            let upload = self.upload(&request, copy, prefix.len(), self.context.quota(), chained);
             self.store_copy(request, prefix, upload);
         }
     }

@@ -10,9 +10,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use tokio::sync::oneshot;
-use tokio::time::Instant;
 
 use super::Connections;
+use super::blobs::PutOptions;
+use super::names::lower_case;
 use crate::MAX_NAME_BYTES;
 use crate::local_store::BlobHeader;
 use crate::refusal::BlobRefusal;
@@ -69,10 +70,9 @@ impl Connections {
     }
 
     async fn store_post(&self, post: Post) -> Result<String, Failure> {
-        let Post { address, subject, sender_id, mut recipient_id, to_key, message_id, body, lifetime, wakes } = post;
-        // Many languages write hexadecimal digits in upper case, but a key can prove only an id in lower case.
-        recipient_id.make_ascii_lowercase();
-        let begun = Instant::now();
+        let Post { address, subject, sender_id, recipient_id, to_key, message_id, body, lifetime, wakes } = post;
+        let recipient_id = lower_case(&recipient_id);
+        let mut options = PutOptions { wakes, ..PutOptions::new(self.context.quota()) };
         let _running = self.posts.read().await;
         self.context.metrics.mailbox.posts.inc();
         let is_repeatable = message_id.is_some();
@@ -81,13 +81,12 @@ impl Connections {
 
         let origin = Origin { address: AddressKey::from(address), key: None, subject };
         self.rates.check_message(origin.bucket(&sender_id), origin.address, origin.subject.as_ref())?;
-        if self.recipients.is_gone(&recipient_id) {
-            return Err(self.count_failure(BlobRefusal::RecipientGone));
+        self.recipients.check(&recipient_id).map_err(|why| self.count_failure(why))?;
+        let mailbox = MailboxKey::blobs(&recipient_id);
+        if to_key {
+            options.unbound = self.unbound_key(&recipient_id, mailbox);
         }
-        let (mailbox, mut message) = (MailboxKey::blobs(&recipient_id), MessageKey::of(&sender_id, &recipient_id, &id));
-        if to_key && let Some(binding) = self.recipients.bind(&recipient_id, mailbox) {
-            binding.await.map_err(|why| self.count_failure(why))?;
-        }
+        let mut message = MessageKey::of(&sender_id, &recipient_id, &id);
         if is_repeatable {
             message = self.key_of_post(mailbox, message, &origin, &body).await;
         }
@@ -103,7 +102,7 @@ impl Connections {
         };
         // A post has no earlier requests to wait for, so it takes the first turn of an empty pipeline.
         let turn = Pipeline::default().next_turn();
-        let stored = self.put(origin, blob, wakes, self.context.quota(), begun, turn).await;
+        let stored = self.put(origin, blob, options, turn).await;
         self.announce(stored.map_err(|why| self.count_failure(why))?);
         Ok(id)
     }
@@ -111,14 +110,14 @@ impl Connections {
     /// Returns the key by which the retries of a post are recognized. Servers use ids such as an order's number, so the
     /// key covers the contents, and the token's subject if there is one.
     ///
-    /// If the same user's identical blob waits under a key without contents, as that of a WebSocket does, the post is a
-    /// retry of that blob.
+    /// If the same user's identical blob waits under another key, as that of a WebSocket does, the post is a retry of
+    /// that blob.
     async fn key_of_post(&self, mailbox: MailboxKey, plain: MessageKey, origin: &Origin, body: &Bytes) -> MessageKey {
         if origin.subject.is_none() {
             return plain.of_contents(body);
         }
         let sender = origin.sender(self.context.cluster.addresses());
-        let keys = [plain, plain.of_user(sender)];
+        let keys = [plain, plain.of_user(sender), plain.of_contents(body)];
         let found = tokio::time::timeout(LOOK_UP_TIMEOUT, join_all(keys.map(|key| self.store.blob_of(mailbox, key))));
         let mut blobs = found.await.into_iter().flatten().flatten().flatten();
         let earlier = blobs.find(|blob| blob.from == sender && blob.body == body);
@@ -132,7 +131,6 @@ impl Connections {
         if self.context.is_draining() {
             return Err(BlobRefusal::Draining);
         }
-        // No handshake can open a mailbox whose name is not an id.
         if !is_id(recipient_id) || sender_id.len() > MAX_NAME_BYTES || id.len() > MAX_NAME_BYTES {
             return Err(BlobRefusal::Name);
         }

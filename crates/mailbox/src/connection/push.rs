@@ -18,7 +18,7 @@ impl Connections {
 
     /// Handles `PushSubscribe`, or `PushUnsubscribe` if `wanted` is `None`.
     pub(super) fn set_subscription(self: &Arc<Self>, request: Request<'_>, wanted: Option<&PushSubscribe<'_>>) {
-        let Some(push) = self.push.clone() else { return self.ignore(request, FrameRefusal::Unexpected) };
+        let Some(push) = self.push.clone() else { return self.ignore(request, FrameRefusal::PushOff) };
         if request.session.who.key.is_none() {
             return self.refuse(request, BlobRefusal::Unproven);
         }

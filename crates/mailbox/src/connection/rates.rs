@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::recovery::HASHES_PER_REQUEST;
 use crate::context::Context;
@@ -17,6 +18,18 @@ use waystation_wire::vauchi::payload::ClientPayload;
 
 /// The size from which a chunk of an attachment counts against no rate.
 const FREE_CHUNK_BYTES: usize = 16 << 10;
+
+/// A request that is over a rate limit.
+pub struct Limited {
+    pub why: RateRefusal,
+    pub retry_after: Duration,
+}
+
+impl From<Limited> for Failure {
+    fn from(limited: Limited) -> Self {
+        Self::rate_limited(limited.retry_after)
+    }
+}
 
 /// Rate limiters of all clients of this node.
 pub struct Rates {
@@ -46,7 +59,7 @@ impl Rates {
     }
 
     /// Charges a message to the rate limits that apply to its type.
-    pub fn check(&self, session: &Session, payload: &ClientPayload<'_>) -> Result<(), Failure> {
+    pub fn check(&self, session: &Session, payload: &ClientPayload<'_>) -> Result<(), Limited> {
         let Session { bucket, recovery_bucket, address, .. } = *session;
         let subject = session.who.subject.as_ref();
         let check_recovery = |requests| {
@@ -87,7 +100,7 @@ impl Rates {
         client: DigestKey,
         address: AddressKey,
         subject: Option<&Subject>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), Limited> {
         self.check_client(client, address, subject)?;
         self.check_sender(address, subject, NonZeroU32::MIN).map(drop)
     }
@@ -95,18 +108,18 @@ impl Rates {
     /// Charges a multicast: one message to the client, and one for each copy to its subject or address. The copies are
     /// charged all together or not at all, because refused copies would have to be uploaded again. Returns the number
     /// of copies charged, which is less than `copies` only if the whole rate limit is smaller than that.
-    pub fn check_multicast(&self, session: &Session, copies: NonZeroU32) -> Result<NonZeroU32, Failure> {
+    pub fn check_multicast(&self, session: &Session, copies: NonZeroU32) -> Result<NonZeroU32, Limited> {
         self.check_client(session.bucket, session.address, session.who.subject.as_ref())?;
         self.check_sender(session.address, session.who.subject.as_ref(), copies)
     }
 
     /// Charges one request to the subject or the address alone, like a copy in a multicast.
-    pub fn check_copy(&self, session: &Session) -> Result<(), Failure> {
+    pub fn check_copy(&self, session: &Session) -> Result<(), Limited> {
         self.check_sender(session.address, session.who.subject.as_ref(), NonZeroU32::MIN).map(drop)
     }
 
     /// A token's own rate replaces this limit too, or a backend with one key could not use that rate.
-    fn check_client(&self, client: DigestKey, address: AddressKey, subject: Option<&Subject>) -> Result<(), Failure> {
+    fn check_client(&self, client: DigestKey, address: AddressKey, subject: Option<&Subject>) -> Result<(), Limited> {
         if subject.and_then(Subject::message_rate).is_some() {
             return Ok(());
         }
@@ -118,7 +131,7 @@ impl Rates {
         address: AddressKey,
         subject: Option<&Subject>,
         blobs: NonZeroU32,
-    ) -> Result<NonZeroU32, Failure> {
+    ) -> Result<NonZeroU32, Limited> {
         let (taken, why) = match subject {
             Some(subject) => (subject.charge_messages(blobs), RateRefusal::Subject),
             None => (self.addresses.check_up_to(address, blobs), RateRefusal::Address),
@@ -126,9 +139,9 @@ impl Rates {
         taken.map_err(|wait| self.refuse(why, address, wait))
     }
 
-    fn refuse(&self, why: RateRefusal, address: AddressKey, wait: RateLimited) -> Failure {
+    fn refuse(&self, why: RateRefusal, address: AddressKey, wait: RateLimited) -> Limited {
         self.metrics.mailbox.rate_limited.inc();
         self.metrics.refuse(&self.metrics.mailbox.limited, &why, Some(address));
-        Failure::rate_limited(wait.retry_after)
+        Limited { why, retry_after: wait.retry_after }
     }
 }

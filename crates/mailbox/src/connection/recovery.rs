@@ -93,20 +93,23 @@ impl Connections {
     async fn find_proofs(&self, session: &Session, hashes: &[RecoveryKeyHash]) -> Result<Bytes, BlobRefusal> {
         // Half of the outbox stays free for other frames.
         let room = session.channel.limit().min(session.channel.outbox.limit() / 2);
-        let (mut proofs, mut bytes) = (Vec::new(), 0);
+        let too_large =
+            if room == session.channel.limit() { BlobRefusal::QuerySize } else { BlobRefusal::ResponseSize };
+        let mut proofs = Vec::new();
+        let mut bytes = 0;
         for some in hashes.chunks(HASHES_PER_REQUEST) {
             let found = try_join_all(some.iter().map(|hash| self.find_proof(*hash))).await?;
             bytes += found.iter().flatten().map(Bytes::len).sum::<usize>();
             // Each byte takes at least two characters in JSON.
             if 2 * bytes > room {
-                return Err(BlobRefusal::QuerySize);
+                return Err(too_large);
             }
             proofs.extend(some.iter().zip(found).filter_map(|(hash, proof)| Some((*hash, proof?))));
         }
         let proofs: Vec<_> =
             proofs.iter().map(|(hash, proof)| RecoveryProof { key_hash: *hash, proof_data: proof }).collect();
         let answer = frame(RelayPayload::RecoveryProofResponse(&proofs));
-        if answer.len() <= room { Ok(answer) } else { Err(BlobRefusal::QuerySize) }
+        if answer.len() <= room { Ok(answer) } else { Err(too_large) }
     }
 
     /// Returns `None` only if all nodes that may have the proof have said that they lack it.

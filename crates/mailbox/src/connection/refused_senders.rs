@@ -18,8 +18,9 @@ impl Connections {
         let (Ok(blob), Ok(sender_id)) = (sender.blob_id.parse(), sender_id) else {
             return self.refuse(request, BlobRefusal::Name);
         };
+        let whole_user = sender.whole_user;
         self.as_owner(request, move |this, session| async move {
-            this.refused.refuse(&session, blob, sender_id).await.map(|()| None)
+            this.refused.refuse(&session, blob, sender_id, whole_user).await.map(|()| None)
         });
     }
 

@@ -14,10 +14,11 @@ use tokio::sync::{Mutex, MutexGuard, Semaphore};
 use tokio::time::Instant;
 
 use super::address_share::{AddressShare, Writer};
+use super::names::lower_case;
 use super::{Connections, Request};
 use crate::parts::Parts;
 use crate::refusal::BlobRefusal;
-use crate::senders::Share;
+use crate::senders::{Reservation, Share};
 use crate::session::{Origin, Outcome, Turn};
 use waystation_domain::mailbox::{MailboxKey, Quota, SenderKey, Usage, charge};
 use waystation_observe::work::Work;
@@ -98,14 +99,18 @@ impl Room {
             share.ceiling = share.ceiling.max(share.ceiling_if_connected);
             share.exceeds_quota = share.exceeds_margin;
         }
+        let fair = context.fair(quota, held);
+        let exceeds = |used: u64, limit: Option<u64>| limit.is_some_and(|limit| used > limit);
         let reasons = [
             (share.exceeds_quota, BlobRefusal::SubjectQuota),
             (store.blobs.spare_bytes().is_some_and(|spare| spare < charge), BlobRefusal::DiskFull),
             (share.used > quota.total_bytes, BlobRefusal::StoreFull),
             (share.used > share.ceiling, BlobRefusal::FairShare),
-            (quota.is_mailbox_exceeded(all), BlobRefusal::MailboxFull),
+            (exceeds(all.blobs, quota.blobs), BlobRefusal::MailboxBlobs),
+            (exceeds(all.bytes, quota.bytes), BlobRefusal::MailboxBytes),
             (quota.is_share_exceeded(held.plus(charge)), BlobRefusal::SenderShare),
-            (context.fair(quota, held).is_mailbox_exceeded(all), BlobRefusal::SenderShare),
+            (exceeds(all.blobs, fair.blobs), BlobRefusal::LastBlobs),
+            (exceeds(all.bytes, fair.bytes), BlobRefusal::LastBytes),
         ];
         let Some((_, why)) = reasons.into_iter().find(|(applies, _)| *applies) else { return Ok((share, deciding)) };
         // The counts include expired blobs, which must be gone when the sender tries again.
@@ -167,17 +172,55 @@ impl Room {
             Some(put) => Ok(put),
             None => turn.prepare(Box::pin(self.put_by_counts(wanted, blob, &turn))).await.map(|put| (put, None)),
         };
-        let work = &self.parts.context.metrics.work;
         match put {
-            Ok((Put::Stored(_), _)) => work.served(Work::Blobs),
-            Err(BlobRefusal::DiskFull) => work.failed(Work::Blobs, "the disk is full"),
-            Err(BlobRefusal::StoreFull) => work.limited(Work::Blobs, "they exceed RELAY_MAX_STORAGE_BYTES"),
-            _ => {}
-        }
-        if matches!(put, Err(BlobRefusal::StoreFull | BlobRefusal::FairShare)) {
-            self.refused_bytes.store(wanted.charge, Ordering::Relaxed);
+            Ok((Put::Stored(_), _)) => self.parts.context.metrics.work.served(Work::Blobs),
+            Ok(_) => {}
+            Err(why) => self.note_refusal(wanted, why),
         }
         put
+    }
+
+    fn note_refusal(&self, wanted: &Wanted, why: BlobRefusal) {
+        let work = &self.parts.context.metrics.work;
+        match why {
+            BlobRefusal::DiskFull => work.failed(Work::Blobs, "the disk is full"),
+            BlobRefusal::StoreFull => work.limited(Work::Blobs, "they exceed RELAY_MAX_STORAGE_BYTES"),
+            _ => {}
+        }
+        if matches!(why, BlobRefusal::StoreFull | BlobRefusal::FairShare) {
+            self.refused_bytes.store(wanted.charge, Ordering::Relaxed);
+        }
+    }
+
+    /// Decides whether a blob has room once the connection's earlier blobs are stored, for work that must precede its
+    /// put. The room stays reserved until the result is dropped.
+    pub async fn hold(&self, wanted: &Wanted, turn: &Turn) -> Result<Share<'_>, BlobRefusal> {
+        turn.wait().await;
+        turn.check_chain()?;
+        let share = self.while_blobs_move(|| self.check(wanted).map_ok(|(share, _)| share)).await;
+        share.inspect_err(|why| {
+            // A refused blob counts as traffic too.
+            drop(self.parts.senders.share(wanted.sender, &wanted.origin, wanted.charge, true));
+            self.note_refusal(wanted, *why);
+        })
+    }
+
+    /// Reserves room in the store for a blob ahead of its turn, if the estimates leave no doubt.
+    pub fn reserve(&self, wanted: &Wanted) -> Option<Reservation> {
+        self.parts.senders.reserve(wanted.sender, &wanted.origin, wanted.charge)
+    }
+
+    /// Whether a blob fits on the disk, below the `ceiling` of its reservation, and into its mailbox even if all blobs
+    /// there are its sender's.
+    pub async fn is_ample(&self, wanted: &Wanted, ceiling: u64) -> bool {
+        let Parts { context, store, senders, .. } = &self.parts;
+        let Ok((total, mailbox)) = tokio::try_join!(senders.usage(), store.blobs.mailbox_usage(wanted.mailbox)) else {
+            return false;
+        };
+        let cautious = Quota { total_bytes: ceiling, ..context.fair(wanted.quota, Usage::MAX) };
+        let mailbox = mailbox.plus(wanted.charge);
+        cautious.exceeded_by(mailbox, mailbox, total.plus(wanted.charge)).is_none()
+            && store.blobs.spare_bytes().is_none_or(|spare| spare >= wanted.charge)
     }
 
     /// Stores a blob without reading any count, if the estimates leave no doubt that it has room.
@@ -257,11 +300,12 @@ impl Connections {
         if query.bytes > self.context.limits.max_message_size as u64 {
             return self.refuse(request, BlobRefusal::Size);
         }
-        if self.recipients.is_gone(&query.recipient_id) {
-            return self.refuse(request, BlobRefusal::RecipientGone);
+        let recipient = lower_case(&query.recipient_id);
+        if let Err(why) = self.recipients.check(&recipient) {
+            return self.refuse(request, why);
         }
         let (this, session, id) = (self.clone(), request.session.clone(), request.id.to_owned());
-        let (mailbox, charge) = (MailboxKey::blobs(&query.recipient_id), charge(query.bytes as usize));
+        let (mailbox, charge) = (MailboxKey::blobs(&recipient), charge(query.bytes as usize));
         let (origin, sender, quota) = (session.who.origin(), session.sender, self.context.quota());
         let turn = request.pipeline.next_turn();
         request.run(false, async move {

@@ -36,6 +36,9 @@ use waystation_store::{
 use waystation_wire::vauchi::handshake::Handshake;
 use waystation_wire::vauchi::payload::{DeviceSyncMessage, EncryptedUpdate};
 
+const CLIENT: &str = "cccccccccccccccccccccccccccccccccccccccccccccccccccccccccccccccc";
+const DEVICE: &str = "dddddddddddddddddddddddddddddddddddddddddddddddddddddddddddddddd";
+
 #[test]
 fn a_blob_keeps_its_turn_while_the_share_of_its_address_is_counted() {
     let directory = TempDir::new().unwrap();
@@ -180,7 +183,7 @@ async fn a_client_may_fill_the_mailbox_of_its_device_alone() {
     let quota = Quota { blobs: Some(4), sender_blobs: Some(2), ..Quota::UNLIMITED };
     context.terms = Arc::new(Terms { quota, ..**context.terms.load() }).into();
     let parts = Parts::new(context, &blobs, &records);
-    let (connections, sender, mut pipeline) = (connections(&parts), session("sender"), Pipeline::default());
+    let (connections, sender, mut pipeline) = (connections(&parts), session_of(CLIENT, "sender"), Pipeline::default());
     sender.grant(MailboxKind::Devices);
     for version in 0..5_u64 {
         let request = Request {
@@ -205,7 +208,7 @@ async fn receipts_follow_the_answer_although_the_recipient_finds_the_blob_before
     parts.sessions.insert(&sender, |_| {});
     for id in ["first", "second"] {
         let update = EncryptedUpdate {
-            recipient_id: "r".into(),
+            recipient_id: CLIENT.into(),
             sender_id: None,
             ciphertext: Bytes::new(),
             ..Default::default()
@@ -226,8 +229,8 @@ async fn receipts_follow_the_answer_although_the_recipient_finds_the_blob_before
 
     connections.answer(&sender, first);
     for id in ["second", "first"] {
-        let message = MessageKey::of("client", "r", id);
-        let ack = Ack { mailbox: MailboxKey::blobs("r"), message, receipts: Receipts::Received, author: None };
+        let message = MessageKey::of("client", CLIENT, id).of_contents(b"");
+        let ack = Ack { mailbox: MailboxKey::blobs(CLIENT), message, receipts: Receipts::Received, author: None };
         parts.acks.acknowledge(ack).await.unwrap();
     }
     assert_eq!(statuses(&sender).await, ["first Stored", "first Delivered", "first ReceivedByRecipient"]);
@@ -247,9 +250,9 @@ async fn statuses(session: &Session) -> Vec<String> {
     statuses
 }
 
-/// A message to the device `recipient`.
+/// A message to [`DEVICE`].
 fn device_message(version: u64, encrypted_payload: Bytes) -> DeviceSyncMessage<'static> {
-    let (identity_id, target_device_id, sender_device_id) = ("client".into(), "recipient".into(), "sender".into());
+    let (identity_id, target_device_id, sender_device_id) = (CLIENT.into(), DEVICE.into(), "sender".into());
     DeviceSyncMessage { identity_id, target_device_id, sender_device_id, encrypted_payload, version }
 }
 
@@ -296,7 +299,7 @@ async fn exchange(blobs: &[(bool, usize)], decided: usize, delays: Vec<usize>) {
     let parts = Parts::new(context, &store, &records);
     let connections = connections(&parts);
 
-    let (sender, recipient) = (session("sender"), session("recipient"));
+    let (sender, recipient) = (session_of(CLIENT, "sender"), session_of(CLIENT, DEVICE));
     recipient.grant(MailboxKind::Blobs);
     recipient.grant(MailboxKind::Devices);
     parts.sessions.insert(&recipient, |_| {});
@@ -324,7 +327,7 @@ async fn exchange(blobs: &[(bool, usize)], decided: usize, delays: Vec<usize>) {
         if *to_device {
             connections.device_message(request, device_message(0, content));
         } else {
-            let (recipient_id, sender_id) = ("client".into(), None);
+            let (recipient_id, sender_id) = (CLIENT.into(), None);
             connections.update(
                 request,
                 EncryptedUpdate { recipient_id, sender_id, ciphertext: content, ..Default::default() },
@@ -359,7 +362,11 @@ async fn exchange(blobs: &[(bool, usize)], decided: usize, delays: Vec<usize>) {
 
 /// A session of one of the client's devices. Senders get no receipts from it.
 pub fn session(device: &str) -> Arc<Session> {
-    let handshake = Handshake { suppress_presence: true, ..Handshake::plain("client", Some(device)) };
+    session_of("client", device)
+}
+
+fn session_of(client: &str, device: &str) -> Arc<Session> {
+    let handshake = Handshake { suppress_presence: true, ..Handshake::plain(client, Some(device)) };
     let who = Identity::new(&handshake, None, Ipv4Addr::LOCALHOST.into());
     Arc::new(Session::new(0, who, Channel::plain(Outbox::new(1 << 20)), &Default::default()))
 }

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use smallvec::SmallVec;
 
+use crate::context::Context;
 use crate::local_store::{BlobHeader, DeviceHeader};
 use crate::session::{MailboxKind, Session};
 use waystation_store::StoredBlob;
@@ -45,6 +46,16 @@ pub(super) fn encode(session: &Session, blob: &StoredBlob, kind: MailboxKind) ->
             ciphertext: &blob.body,
         })
     })
+}
+
+/// Counts a blob that [`encode`] has no frames for. A client without the extension `answers` cannot be told of it.
+pub(super) fn report_skipped(context: &Context, session: &Session) {
+    context.metrics.mailbox.undeliverable.inc();
+    if !session.wants_answers() {
+        let is_noise = session.channel.limit() < session.channel.outbox.limit();
+        let limit = if is_noise { "Noise" } else { "RELAY_SEND_QUEUE_BYTES" };
+        context.report_drop(limit, format_args!("blobs are not delivered, because they are too large for {limit}"));
+    }
 }
 
 /// Splits a blob into parts, leaving out those that the client has from an earlier connection. Returns `None` if the

@@ -386,7 +386,7 @@ impl Delivery {
             // connection of this mailbox. The blobs behind it are still delivered.
             let Some(frames) = frames::encode(session, blob, kind) else {
                 session.delivery.lock().backlog.has_too_large = true;
-                self.context.metrics.mailbox.undeliverable.inc();
+                frames::report_skipped(&self.context, session);
                 continue;
             };
             session.channel.outbox.wait_for_room(frames::bytes(&frames), WINDOW_BYTES).await;

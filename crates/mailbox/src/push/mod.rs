@@ -205,7 +205,11 @@ impl WebPush {
         let blob = Blobs::one(blob, lifetime.map_or(LASTING, |lifetime| now.plus(lifetime)));
         self.with_schedule(|schedule| {
             let was_due = schedule.next_due();
-            self.count_drop(schedule.add(mailbox, sender, blob, now));
+            let added = schedule.add(mailbox, sender, blob, now);
+            if added.is_err() {
+                self.context.report_drop("pushes", "pushes are dropped, because too many mailboxes wait for one");
+            }
+            self.count_drop(added);
             if schedule.next_due() != was_due {
                 self.rescheduled.notify_one();
             }

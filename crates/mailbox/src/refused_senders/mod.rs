@@ -3,13 +3,16 @@
 //!
 //! A mailbox's list is one replicated record, which every store of every region keeps, and which merges by entry. Each
 //! node has a filter of all entries in memory, so only the blobs of listed senders wait for a look-up of that record.
-//! The owner names a sender by one of its blobs, and the refusal covers a token's subject, or else a proven key. Many
-//! people share an address, so for a sender with neither it covers just one `sender_id` at that address.
+//! The owner names a sender by one of its blobs, and the refusal covers that sender's proven key. The store counts
+//! other blobs under their token's subject or their address, which many senders may share. For those, the refusal covers
+//! one name under that subject or address, unless the owner asks for the subject as a whole.
 //!
 //! | file | content |
 //! |---|---|
+//! | `names` | the digests of the senders that share a subject or an address |
 //! | `stores` | finds the sender of a blob, and deletes its blobs, in all stores of all regions |
 
+mod names;
 mod stores;
 
 use std::sync::Arc;
@@ -20,11 +23,12 @@ use tokio::sync::Mutex;
 
 use super::author;
 use super::context::Context;
-use super::local_store::{BlobHeader, LocalStore};
+use super::local_store::LocalStore;
 use super::nodes::{Nodes, convert};
 use super::refusal::BlobRefusal;
 use super::senders::Senders;
 use super::session::{MailboxKind, Origin, Session};
+use names::Names;
 use waystation_cluster::proto::{MailSender, RefusedSender, SharedRecord};
 use waystation_cluster::replicated_records::SharedKind;
 use waystation_cluster::replicated_records::lists::{self, Entry};
@@ -87,16 +91,18 @@ impl RefusedSenders {
         verdicts.max().unwrap_or(Verdict::Allowed)
     }
 
-    /// Refuses the sender of a waiting blob, and deletes its blobs in all stores that answer.
+    /// Refuses the sender of a waiting blob, and deletes its blobs in all stores that answer. With `whole_user`, the
+    /// sender is the subject of the blob's token, if it had one.
     pub async fn refuse(
         &self,
         session: &Session,
         blob: BlobId,
         sender_id: Option<[u8; 32]>,
+        whole_user: bool,
     ) -> Result<(), BlobRefusal> {
         let (mailbox, message) = (convert::mailbox(&session.blobs), convert::message(blob.message()));
         let author = author::of(session, MailboxKind::Blobs);
-        let request = MailSender { mailbox, message, author, ..MailSender::default() };
+        let request = MailSender { mailbox, message, author, whole_user, ..MailSender::default() };
         let found = self.ask_everywhere(&request).await;
         if found.is_anonymous {
             return Err(BlobRefusal::Anonymous);
@@ -194,30 +200,25 @@ impl RefusedSenders {
 
     /// Returns the digests under which a list may name the sender of a new blob.
     fn names_of(&self, blob: &NewBlob, origin: &Origin) -> impl Iterator<Item = [u8; 16]> + use<> {
-        let (from, addresses) = (DigestKey(blob.from.0), self.context.cluster.addresses());
-        let names = match (&origin.subject, origin.key_digest()) {
+        let from = DigestKey(blob.from.0);
+        let addresses = self.context.cluster.addresses();
+        let names = || Names::of(&blob.header, &blob.receipt);
+        let digests = match (&origin.subject, origin.key_digest()) {
             (None, Some(key)) => vec![key],
             // A key that was refused before the relay asked for tokens stays refused, whichever subject uses it now.
             (Some(_), key) => {
-                [from].into_iter().chain(key).chain(names_at(addresses.respellings(from), &blob.header)).collect()
+                // A refused key does not get through by opening the mailbox of a routing token.
+                let own = origin.key.map(|key| names::of_mailbox(from, &hex::encode(key.0)));
+                [from].into_iter().chain(key).chain(own).chain(names().under(addresses.respellings(from))).collect()
             }
             // Releases before 0.6.0 have refused whole addresses.
             (None, None) => {
                 let whole = Vec::from_iter(addresses.spellings(origin.address));
-                whole.iter().copied().chain(names_at(whole.iter().copied(), &blob.header)).collect()
+                whole.iter().copied().chain(names().under(whole.iter().copied())).collect()
             }
         };
-        names.into_iter().map(|digest| digest.0)
+        digests.into_iter().map(|digest| digest.0)
     }
-}
-
-/// Returns the digest of the `sender_id` in a blob's header at each of these spellings of an address, or none if the
-/// blob has no `sender_id`.
-fn names_at(spellings: impl IntoIterator<Item = DigestKey>, header: &Bytes) -> impl Iterator<Item = DigestKey> {
-    let sender_id = BlobHeader::decode(header).map(|header| header.sender_id).filter(|id| !id.is_empty());
-    spellings
-        .into_iter()
-        .map_while(move |address| Some(DigestKey::of(&[b"name", &address.0, sender_id.as_ref()?.as_bytes()])))
 }
 
 /// Adds an entry, unless the list has one that does as much. A full list gives up its oldest mute, which costs at most

@@ -3,9 +3,9 @@
 
 use bytes::Bytes;
 
-use super::{RefusedSenders, names_at};
+use super::RefusedSenders;
+use super::names::Names;
 use crate::author;
-use crate::local_store::{BlobHeader, Receipt};
 use crate::nodes::convert;
 use waystation_cluster::proto::{MailSender, MailSenderFound, RefusedSender, frame::Body, reply};
 use waystation_cluster::replicated_records::{SharedKind, lists::List};
@@ -60,8 +60,7 @@ impl RefusedSenders {
             for stored in &page.blobs {
                 let message = stored.position.id.message();
                 if let Some(blob) = self.store.blob_of(mailbox, message).await?
-                    && (is_refused(blob.from.0)
-                        || names_at(self.spellings(blob.from), &blob.header).any(|name| is_refused(name.0)))
+                    && (is_refused(blob.from.0) || self.digests_of(&blob).any(|name| is_refused(name.0)))
                 {
                     unwanted.push((message, 0));
                 }
@@ -94,7 +93,7 @@ impl RefusedSenders {
             (Ok(sender), Err(_)) => drop(self.senders.purge_in(mailbox, SenderKey(sender), None).await?),
             (Err(_), _) => {
                 if let Some(blob) = self.store.blob_of(mailbox, message).await? {
-                    return self.sender_of(&blob).await;
+                    return self.sender_of(&blob, request.whole_user).await;
                 }
             }
         }
@@ -102,37 +101,49 @@ impl RefusedSenders {
     }
 
     /// Returns what a refusal of this blob's sender covers.
-    async fn sender_of(&self, blob: &TransferBlob) -> Result<MailSenderFound, StoreError> {
-        let (from, found) = (Bytes::copy_from_slice(&blob.from.0), MailSenderFound::default());
-        if self.is_of_one_user(blob).await? {
-            return Ok(MailSenderFound { sender: from, ..found });
+    async fn sender_of(&self, blob: &TransferBlob, whole_user: bool) -> Result<MailSenderFound, StoreError> {
+        let from = DigestKey(blob.from.0);
+        let names = Names::of(&blob.header, &blob.receipt);
+        let bytes = |digest: DigestKey| Bytes::copy_from_slice(&digest.0);
+        let is_of_subject = self.is_subject(from, &names);
+        if (is_of_subject && whole_user) || self.is_key(from, &names).await? {
+            return Ok(MailSenderFound { sender: bytes(from), ..MailSenderFound::default() });
         }
-        // A blob from before 0.6.0 has the plain hash of its address, which must not get into the list.
-        let address = self.context.cluster.addresses().conceal(DigestKey(blob.from.0));
-        Ok(match names_at([address], &blob.header).next() {
-            Some(name) => MailSenderFound { sender: Bytes::copy_from_slice(&name.0), address: from, ..found },
-            None => MailSenderFound { is_anonymous: true, ..found },
+        let name = if is_of_subject {
+            Some(names.within_subject(from))
+        } else {
+            // A blob from before 0.6.0 has the plain hash of its address, which must not get into the list.
+            names.of_sender_id(self.context.cluster.addresses().conceal(from))
+        };
+        Ok(match name {
+            Some(name) => MailSenderFound { sender: bytes(name), address: bytes(from), ..MailSenderFound::default() },
+            None => MailSenderFound { is_anonymous: true, ..MailSenderFound::default() },
         })
     }
 
-    /// Whether the store counts a blob for a subject or a key, and not for an address. The digests look alike, so this
-    /// goes by the services that need tokens, and by the key that owns the sender's name.
-    async fn is_of_one_user(&self, blob: &TransferBlob) -> Result<bool, StoreError> {
-        let needs_token = |service| self.context.admitted.is_some_and(|services| services.has(service));
-        let sender_id = BlobHeader::decode(&blob.header).map(|header| header.sender_id).unwrap_or_default();
-        let routing_id = Receipt::decode(&blob.receipt).map(|receipt| receipt.routing_id);
-        // Posts have no receipt, and Vauchi's clients give a `sender_id`.
-        let may_be_of_peer = routing_id.is_some() && sender_id.is_empty();
-        if needs_token(Service::Mailbox) || (may_be_of_peer && needs_token(Service::P2p)) {
+    /// Whether the store counts a blob for the key that owns its sender's name.
+    async fn is_key(&self, from: DigestKey, names: &Names) -> Result<bool, StoreError> {
+        let is_sender = |key: &[u8]| DigestKey::of_key(key) == from;
+        if hex::decode(names.mailbox()).is_ok_and(|key| is_sender(&key)) {
             return Ok(true);
         }
-        let name = routing_id.unwrap_or(sender_id);
-        let is_sender = |key: &[u8]| DigestKey::of_key(key).0 == blob.from.0;
-        if hex::decode(&name).is_ok_and(|key| is_sender(&key)) {
-            return Ok(true);
-        }
-        let owner = self.context.cluster.claims.key_here(&Principal::mailbox_token(&name)).await?;
+        let owner = self.context.cluster.claims.key_here(&Principal::mailbox_token(names.mailbox())).await?;
         Ok(owner.is_some_and(|key| is_sender(&key)))
+    }
+
+    /// Whether the store counts a blob for a subject, unless it is for a key. Only the digest of an address can be
+    /// recognized, so this goes by the services that need tokens.
+    fn is_subject(&self, from: DigestKey, names: &Names) -> bool {
+        let needs_token = |service| self.context.admitted.is_some_and(|services| services.has(service));
+        let is_address = self.context.cluster.addresses().conceal(from) == from;
+        // Posts have no receipt, and Vauchi's clients give a `sender_id`.
+        let may_be_of_peer = names.routing_id.is_some() && names.sender_id.is_empty();
+        !is_address && (needs_token(Service::Mailbox) || (may_be_of_peer && needs_token(Service::P2p)))
+    }
+
+    /// Returns the digests by which a list may name a blob's sender among those of its subject or address.
+    fn digests_of(&self, blob: &TransferBlob) -> impl Iterator<Item = DigestKey> + use<> {
+        Names::of(&blob.header, &blob.receipt).under(self.spellings(blob.from))
     }
 
     /// Another region, or this one under a former secret, has another digest for the same address.
@@ -140,9 +151,9 @@ impl RefusedSenders {
         self.context.cluster.addresses().respellings(DigestKey(address.0))
     }
 
-    /// Deletes those blobs of an address that have one `sender_id`.
+    /// Deletes those blobs of an address or a subject whose sender has this name.
     async fn purge_name(&self, mailbox: MailboxKey, address: SenderKey, name: DigestKey) -> Result<(), StoreError> {
-        let has_name = |blob: &TransferBlob| names_at(self.spellings(address), &blob.header).any(|it| it == name);
+        let has_name = |blob: &TransferBlob| self.digests_of(blob).any(|it| it == name);
         let mut after = None;
         loop {
             let (page, mut named) = (self.store.blobs.sent_by(mailbox, address, after).await?, Vec::new());

@@ -98,6 +98,21 @@ impl Drop for Share<'_> {
     }
 }
 
+/// Counts a blob towards its sender's total before its put begins, until this is dropped.
+pub struct Reservation {
+    /// As in [`Share`].
+    pub ceiling: u64,
+    senders: Arc<Senders>,
+    sender: SenderKey,
+    charge: u64,
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.senders.table.lock().end(self.sender, self.charge, false);
+    }
+}
+
 impl Senders {
     pub fn new(context: Arc<Context>, store: Arc<LocalStore>) -> Arc<Self> {
         Arc::new(Self { context, store, table: Mutex::default(), censuses: Rounds::default() })
@@ -134,6 +149,15 @@ impl Senders {
             sender,
             charge,
         }
+    }
+
+    /// Reserves room for a blob, if the estimates leave no doubt that it stays within the ceiling and the quota.
+    pub fn reserve(self: &Arc<Self>, sender: SenderKey, origin: &Origin, charge: u64) -> Option<Reservation> {
+        let share = self.share(sender, origin, charge, false);
+        share.is_sure().then(|| {
+            self.table.lock().begin(sender, origin, charge, false, Instant::now());
+            Reservation { ceiling: share.ceiling, senders: self.clone(), sender, charge }
+        })
     }
 
     /// Corrects the estimates. If the blob may then still be refused, this waits for room and for a census.

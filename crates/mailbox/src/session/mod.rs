@@ -82,12 +82,12 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Takes the identity from a verified handshake.
+    /// Takes the identity from a verified handshake. Its ids are put into lower case, as those of recipients are.
     pub fn new(handshake: &Handshake<'_>, key: Option<PublicKey>, address: IpAddr) -> Self {
         Self {
-            client_id: handshake.client_id.to_string(),
-            routing_id: handshake.routing_id().to_owned(),
-            device_id: handshake.device_id.as_deref().map(str::to_owned),
+            client_id: handshake.client_id.to_ascii_lowercase(),
+            routing_id: handshake.routing_id().to_ascii_lowercase(),
+            device_id: handshake.device_id.as_deref().map(str::to_ascii_lowercase),
             key,
             address,
             subject: None,

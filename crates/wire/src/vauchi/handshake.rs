@@ -82,7 +82,7 @@ impl<'a> Handshake<'a> {
         }
     }
 
-    /// Returns the routing id of the mailbox. Ids that differ in upper and lower case are different mailboxes.
+    /// Returns the routing id of the mailbox, as the client has written it.
     #[must_use]
     pub fn routing_id(&self) -> &str {
         self.routing_token.as_deref().unwrap_or(&self.client_id)

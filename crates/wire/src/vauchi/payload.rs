@@ -56,7 +56,7 @@ client_payloads! {
     /// A blob for a mailbox. Clients send and receive it.
     #[derive(Default)]
     EncryptedUpdate<'a> {
-        /// The routing id of the recipient's mailbox. Any string is accepted.
+        /// The routing id of the recipient's mailbox. The relay answers `Failed` unless this has 64 hex digits.
         recipient_id: Cow<'a, str> = text,
         /// The sender that the client claims. `None` if it is missing, not a string, or occurs twice: the shipped relay
         /// ignores this member, but the shipped client requires it.
@@ -101,7 +101,7 @@ client_payloads! {
         /// The identity to which the devices belong. The shipped relay drops the message unless this is the
         /// connection's `client_id`.
         identity_id: Cow<'a, str> = text,
-        /// The receiving device. Any string is accepted.
+        /// The receiving device. The relay answers `Failed` unless this has 64 hex digits.
         target_device_id: Cow<'a, str> = text,
         /// The sending device, as the client claims. Any string is accepted.
         sender_device_id: Cow<'a, str> = text,
@@ -184,6 +184,8 @@ client_payloads! {
         blob_id: Cow<'a, str> = text,
         /// The id under which the client knows the sender. The relay only shows it in the list.
         sender_id: Option<Cow<'a, str>> = optional_text,
+        /// Whether to refuse all that the subject of the sender's token sends, with whichever key.
+        whole_user: bool = optional_flag,
     }
 
     /// Keeps the blobs of a sender from causing pushes. They are still stored.

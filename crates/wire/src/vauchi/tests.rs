@@ -180,9 +180,9 @@ fn payload() -> impl Strategy<Value = ClientPayload<'static>> {
             let [endpoint, p256dh, auth] = members.map(Into::into);
             ClientPayload::PushSubscribe(super::payload::PushSubscribe { endpoint, p256dh, auth })
         }),
-        (text(), proptest::option::of(text())).prop_map(|(blob_id, sender_id)| {
-            let (blob_id, sender_id) = (blob_id.into(), sender_id.map(Into::into));
-            ClientPayload::RefuseSender(super::payload::RefuseSender { blob_id, sender_id })
+        (text(), proptest::option::of(text()), any::<bool>()).prop_map(|(blob_id, sender_id, whole_user)| {
+            let sender_id = sender_id.map(Into::into);
+            ClientPayload::RefuseSender(super::payload::RefuseSender { blob_id: blob_id.into(), sender_id, whole_user })
         }),
         text().prop_map(|id| ClientPayload::MuteSender(super::payload::MuteSender { sender_id: id.into() })),
         text().prop_map(|id| ClientPayload::AllowSender(super::payload::AllowSender { id: id.into() })),
