@@ -113,11 +113,13 @@ impl Service {
     /// Names each store or region that is missing in a roll, and says why. A database with a live node is named by it.
     pub(super) fn failures_in<A>(&self, roll: &Roll<A>) -> Vec<NodeFailure> {
         let view = self.parts.cluster.nodes();
+        let unlisted = self.parts.cluster.roll.now().in_doubt;
         let failure = |target: Target| {
             let error = match (&target, roll.absent.get(&target)) {
                 (Target::Store(_), Some(why)) if *why == DOWN => "it is down",
                 (_, Some(_)) => "no answer",
                 (Target::Store(_), None) => "it has just started, or has lost data that may still come back",
+                (Target::Cluster(_), None) if unlisted.contains(&target) => "it holds blobs, and is no longer listed",
                 (Target::Cluster(_), None) => "no answer from all of its stores, or one of them has lost data",
             };
             let node = target.store().and_then(|store| view.node_of(store));
@@ -139,6 +141,9 @@ impl Service {
                     self.parts.cluster.records.merge(&Message::decode(record)?).await.map(|_| Vec::new())?
                 }
                 Request::Inspect(query) => self.inspect_node(&Message::decode(query)?).await.encode_to_vec(),
+                Request::DismissRegion(request) => {
+                    self.dismiss_region_here(Message::decode(request)?).await?.encode_to_vec()
+                }
                 Request::AddressKeys(_) => anyhow::bail!("this query is only for federated clusters"),
                 Request::ReloadConfig(_) => {
                     self.parts.settings.reload().await.map_err(anyhow::Error::msg)?.encode_to_vec()

@@ -121,9 +121,9 @@ calls! { |this, caller, request|
     #[ListProblems, Reader]
     async fn list_problems(ListProblemsRequest) -> ListProblemsResponse { Ok(this.problems()) }
 
-    #[DismissNode, change(dismiss::parse_id(&request.node_id))]
+    #[DismissNode, change(dismiss::Subject::parse(&request.node_id))]
     async fn dismiss_node(DismissNodeRequest) -> DismissNodeResponse {
-        this.dismiss(dismiss::parse_id(&request.node_id)?).await
+        this.dismiss(dismiss::Subject::parse(&request.node_id)?).await
     }
 
     #[ListMetrics, Reader]

@@ -26,5 +26,6 @@ mod reports; // problems and settings of other regions
 mod rolling_restart; // rolling restarts of two clusters under load
 mod slow_lines; // progress, stalls, and small things that overtake large ones
 mod tls; // certificates
+mod unlisted; // regions that hold mail, and are missing in the list
 mod upgrade; // a region of the last release
 mod vault; // requests between clusters
