@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use rustix::process::Signal;
 use serde_json::json;
-use servers::{START_TIMEOUT, Server, UNLIMITED_VAULTS, binary, free_port, local, record};
+use servers::{CLUSTER_SECRET, START_TIMEOUT, Server, UNLIMITED_VAULTS, binary, free_port, local, record};
 use waystation_bench::client::{AgentClient, VaultClient};
 use waystation_bench::frames::Head;
 use waystation_bench::identity::VaultIdentity;
@@ -61,6 +61,7 @@ fn node(ports: &Ports, number: usize) -> anyhow::Result<Server> {
         ("RELAY_GRPC_ADDR", &local(ports.grpc[number])),
         ("RELAY_GOSSIP_ADDR", &local(ports.gossip[number])),
         ("RELAY_CLUSTER_SEEDS", &ports.gossip.map(local).join(",")),
+        CLUSTER_SECRET,
         ("RELAY_DRAIN_TIMEOUT_SECS", "30"),
         ("RELAY_LOG_LEVEL", "warn"),
     ];

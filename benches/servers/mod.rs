@@ -23,6 +23,9 @@ pub use launch::{Running, free_port};
 /// Longest wait for a program to accept connections, and for two nodes to find each other.
 pub const START_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// The secret that nodes with seeds need.
+pub const CLUSTER_SECRET: (&str, &str) = ("RELAY_CLUSTER_SECRET", "a secret that only these nodes know");
+
 /// The settings that lift the rate limits of vaults and connections, and switch libp2p off.
 pub const UNLIMITED_VAULTS: [(&str, &str); 4] = [
     ("RELAY_P2P_ENABLED", "false"),
@@ -128,6 +131,7 @@ impl Server {
         let settings = [
             ("RELAY_STORAGE_BACKEND", "memory"),
             ("RELAY_CLUSTER_SEEDS", &seeds),
+            CLUSTER_SECRET,
             ("RELAY_P2P_ENABLED", "true"),
             ("RELAY_P2P_LISTEN", &listen),
             ("RELAY_P2P_ADDRESS_RATE_LIMIT", "100000000"),

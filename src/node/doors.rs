@@ -71,7 +71,7 @@ pub fn describe(node: &Node, config: &Config) -> String {
     if config.services.has(Service::Mailbox) {
         let of_clients = by_token(config.needs_token(Service::Mailbox));
         doors.add("mailboxes", of_clients, clients());
-        doors.add("mailboxes", of_clients.max(of_peers), peers.clone());
+        doors.add("mailboxes", of_clients.max(of_peers), peers.iter().copied().filter(|_| config.p2p_mailboxes));
     }
     if of_peers == Audience::Everybody && !config.reservation_peers.allows_all() {
         doors.add("libp2p without reservations", of_peers, peers.clone());

@@ -29,7 +29,8 @@ class Scene:
         self.stack, self._binary, self.folder = stack, binary, folder
         self.nodes = [Node(name, "eu", self.folder) for name in ("first", "second")]
         self._admission = {"RELAY_AUTH_SECRET": secrets.token_hex(32)}
-        self.settings = self._admission | {"RELAY_CLUSTER_SEEDS": self.nodes[0].addresses["GOSSIP"]}
+        cluster = {"RELAY_CLUSTER_SECRET": secrets.token_hex(32), "RELAY_CLUSTER_SEEDS": self.nodes[0].addresses["GOSSIP"]}
+        self.settings = self._admission | cluster
         self._tokens: dict[str, str] = {}
         # The highest resident memory that each process has been seen with, in bytes.
         self.peaks: dict[Process, int] = {}

@@ -1,5 +1,6 @@
 """Nodes of a release that write samples. They keep their files in the working directory, under relative paths."""
 
+import secrets
 import signal
 import socket
 import subprocess
@@ -78,8 +79,8 @@ class ReleasedNode(Node):
 def cluster(nodes: Sequence[ReleasedNode]) -> Iterator[None]:
     """Runs the nodes as one cluster, and stops them all at once, so that none hands its data to the others."""
     with ExitStack() as stack:
-        seed = nodes[0].addresses["GOSSIP"]
-        processes = [stack.enter_context(node.serving(RELAY_CLUSTER_SEEDS=seed)) for node in nodes]
+        joining = {"RELAY_CLUSTER_SECRET": secrets.token_hex(32), "RELAY_CLUSTER_SEEDS": nodes[0].addresses["GOSSIP"]}
+        processes = [stack.enter_context(node.serving(**joining)) for node in nodes]
         until("all are linked", lambda: all(node.metric("waystation_links_up") == len(nodes) - 1 for node in nodes))
         yield
         for process in processes:

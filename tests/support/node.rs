@@ -17,6 +17,7 @@ use super::backends::Store;
 use super::clock::{Clock, NodeThread, STOPPABLE_CLOCK};
 use super::cluster::{all_catch_up, all_meet};
 use super::launch::ANY_PORTS;
+use super::process::lacks_secret;
 use super::tls::choose_provider;
 use super::{DEFAULTS, LONG_TIMEOUT, as_settings, until, within};
 
@@ -107,12 +108,16 @@ impl TestNode {
         } else {
             (Arc::new(Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap()), None)
         };
-        let all: BTreeMap<_, _> = given.into_iter().chain(as_settings(&store.settings)).collect();
+        let is_unsealed = lacks_secret(&given);
+        let mut all: BTreeMap<_, _> = given.into_iter().chain(as_settings(&store.settings)).collect();
+        let seeds = if is_unsealed { all.remove("RELAY_CLUSTER_SEEDS") } else { None };
         choose_provider();
         let environment = all.into_iter().map(|(name, value)| (name.to_owned(), value.into())).collect();
         let mut config = Config::load(&Sources::new(None, environment, BTreeMap::new())).unwrap();
-        // Any node may be joined later, and cannot be its own seed, because its port is not known yet.
+        // No setting lets nodes meet without a secret, but their links then need no TLS, and tests can read them. A
+        // node that is to meet a `Process` needs the secret.
         config.cluster.is_lone = false;
+        config.cluster.seeds.extend(seeds.into_iter().flat_map(|seeds| seeds.split(',')).map(str::to_owned));
         let starting = runtime.spawn(async move { Node::start(&config).await });
         let node =
             within(LONG_TIMEOUT, "a node starts", starting).await.unwrap().unwrap_or_else(|error: StartError| {

@@ -10,11 +10,13 @@ use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 
 use super::backends::Store;
+use super::cluster::SECRET;
 use super::launch::Running;
 use super::release::CURRENT;
 use super::{DEFAULTS, LONG_TIMEOUT, as_settings, free_address, in_time, within};
 
-/// Makes a process its own seed, so that others can join it although it has no cluster secret.
+/// Makes a process its own seed, so that others can join it. A process with seeds has [`SECRET`], unless its settings
+/// have another cluster secret.
 pub const OWN_SEED: (&str, &str) = ("RELAY_CLUSTER_SEEDS", "its own address");
 
 /// A running process; killed when dropped.
@@ -81,6 +83,9 @@ impl Process {
         let own = [("RELAY_LOG_LEVEL", "error"), ("RELAY_GOSSIP_ADDR", &gossip.to_string())];
         let mut settings = [DEFAULTS, &own, settings, &as_settings(&store.settings)].concat();
         settings.iter_mut().filter(|setting| **setting == OWN_SEED).for_each(|setting| setting.1 = own[1].1);
+        if lacks_secret(&settings) {
+            settings.push(SECRET);
+        }
         command.env_clear().stdout(Stdio::piped()).stderr(log);
         let mut running = Running::node(command.as_std_mut(), &settings, store.folder).unwrap();
         let lines = BufReader::new(ChildStdout::from_std(running.child.stdout.take().unwrap()).unwrap()).lines();
@@ -158,6 +163,12 @@ impl Process {
     pub fn kernel_status(&self) -> String {
         std::fs::read_to_string(format!("/proc/{}/status", self.running.id())).unwrap()
     }
+}
+
+/// Whether these settings have seeds and no cluster secret.
+pub(super) fn lacks_secret(settings: &[(&str, &str)]) -> bool {
+    let has = |start: &str| settings.iter().any(|(name, value)| name.starts_with(start) && !value.is_empty());
+    has(OWN_SEED.0) && !has(SECRET.0)
 }
 
 /// The process id of a child that is running.

@@ -9,6 +9,7 @@ use rustls::ServerConfig;
 use super::check::{reloaded, revocable};
 use super::error::ConfigError;
 use super::parse;
+use super::placeholders;
 use super::secondary;
 use super::secret::Secret;
 use super::setting::Setting;
@@ -87,13 +88,17 @@ fn secondary_token(values: &Values) -> Result<Option<Reloaded<Option<Secret>>>, 
 fn read_secondary_token(bytes: &[u8]) -> Partial<Option<Secret>> {
     match read_token(bytes) {
         (token, None) => (Some(token), None),
-        (_, fault) => (None, fault.filter(|_| !bytes.trim_ascii().is_empty())),
+        (_, fault) => (None, fault.filter(|_| !placeholders::is_blank(bytes))),
     }
 }
 
 fn read_token(bytes: &[u8]) -> Partial<Secret> {
     let least = parse::MIN_SECRET_BYTES;
-    match str::from_utf8(bytes.trim_ascii()).ok().filter(|text| text.len() >= least).and_then(parse::token) {
+    match str::from_utf8(bytes.trim_ascii())
+        .ok()
+        .filter(|_| placeholders::secret_bytes(bytes) >= least)
+        .and_then(parse::token)
+    {
         Some(token) => (token, None),
         None => (Secret::new(b""), Some(format!("must hold at least {least} visible ASCII characters without spaces"))),
     }

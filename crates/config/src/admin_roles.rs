@@ -2,7 +2,7 @@
 
 use super::error::ConfigError;
 use super::values::Values;
-use super::{check, parse, table};
+use super::{check, parse, placeholders, table};
 use waystation_domain::digest;
 use waystation_domain::spelling::{trimmed, unquoted};
 use waystation_security::reload::{Partial, Reloaded};
@@ -74,7 +74,9 @@ fn grant(line: &str) -> Result<Option<AdminGrant>, &'static str> {
     if !(1..=MAX_NAME_BYTES).contains(&name.len()) || name.contains(is_unfit) {
         return Err("must have a name of 1 to 256 bytes of UTF-8, without quotes in it");
     }
-    if token.is_some_and(|token| token.len() < parse::MIN_SECRET_BYTES || parse::token(token).is_none()) {
+    if token.is_some_and(|token| {
+        placeholders::secret_bytes(token.as_bytes()) < parse::MIN_SECRET_BYTES || parse::token(token).is_none()
+    }) {
         return Err("must end with a token of at least 16 visible ASCII characters");
     }
     Ok(Some(AdminGrant { name: name.to_owned(), token: token.map(|token| digest(&[token.as_bytes()])), is_operator }))

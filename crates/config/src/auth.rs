@@ -13,7 +13,7 @@ use super::service_set::{Service, ServiceSet};
 use super::setting::Setting;
 use super::typed::Typed;
 use super::values::Values;
-use super::{Config, check, parse, secondary, table};
+use super::{Config, check, parse, placeholders, secondary, table};
 
 /// The settings that turn admission on.
 pub(super) const KEYS: [&Setting; 4] =
@@ -218,7 +218,7 @@ fn secret(values: &Values) -> Result<Option<Secret>, ConfigError> {
 
 fn secondary_secret(values: &Values) -> Result<Option<Secret>, ConfigError> {
     fn parse(bytes: &[u8]) -> Option<Secret> {
-        if bytes.trim_ascii().is_empty() { Some(Secret::new(b"")) } else { signing_secret(bytes) }
+        if placeholders::is_blank(bytes) { Some(Secret::new(b"")) } else { signing_secret(bytes) }
     }
     check::live_secret(values, &table::AUTH_SECONDARY_SECRET, &table::AUTH_SECONDARY_SECRET_FILE, parse)
 }

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use http::Uri;
 
 use super::parse;
+use super::placeholders;
 use super::secret::Secret;
 use super::service_set::{ALL, Service, ServiceSet};
 
@@ -40,7 +41,7 @@ pub(super) fn texts(list: &str) -> Vec<String> {
 /// it were a public key.
 pub(super) fn signing_secret(bytes: &[u8]) -> Option<Secret> {
     let is_key = ["-----BEGIN", "\"kty\""].iter().any(|sign| memchr::memmem::find(bytes, sign.as_bytes()).is_some());
-    parse::secret(bytes).filter(|secret| secret.expose().len() >= MIN_SIGNING_SECRET_BYTES && !is_key)
+    parse::secret(bytes).filter(|_| placeholders::secret_bytes(bytes) >= MIN_SIGNING_SECRET_BYTES && !is_key)
 }
 
 /// Parses the services that ask for a token, or `none`. The protocol of TURN has no place for one.

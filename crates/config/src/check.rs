@@ -9,7 +9,7 @@ use super::secret::Secret;
 use super::setting::Setting;
 use super::table;
 use super::values::Values;
-use super::{names, parse};
+use super::{names, parse, placeholders};
 use waystation_crypto::noise::StaticKey;
 use waystation_domain::spelling::unquoted;
 use waystation_platform::file;
@@ -21,6 +21,9 @@ const ENVELOPE_BYTES: u64 = 1024;
 
 /// Limit of the size of a secret's file, in bytes; a longer file was named by mistake.
 const MAX_SECRET_FILE_BYTES: u64 = 64 * 1024;
+
+/// The end of the message about a file without a valid secret.
+const NOT_COUNTED: &str = " (a comment or a variable does not count)";
 
 /// Checks that a send queue can hold the largest message.
 pub(super) fn send_queue(values: &Values) -> Result<(), ConfigError> {
@@ -43,8 +46,8 @@ pub(super) fn token(values: &Values, direct: &Setting, file: &'static Setting) -
 }
 
 fn parse_token(bytes: &[u8]) -> Option<Secret> {
-    let text = unquoted(std::str::from_utf8(bytes).ok()?);
-    parse::token(text).filter(|token| !token.expose().is_empty())
+    let text = std::str::from_utf8(bytes).ok()?;
+    parse::token(unquoted(text)).filter(|token| !token.expose().is_empty() && placeholders::secret_bytes(bytes) > 0)
 }
 
 /// Reads a secret by `parse`. One from a file is reloaded when the file changes, and is empty while the file holds no
@@ -58,7 +61,7 @@ pub(super) fn live_secret(
     let kind = direct.kind;
     let read = move |bytes: &[u8]| match parse(bytes) {
         Some(secret) => (secret, None),
-        None => (Secret::new(b""), Some(format!("must hold {kind}"))),
+        None => (Secret::new(b""), Some(format!("must hold {kind}{NOT_COUNTED}"))),
     };
     let is_optional = parse(b"").is_some();
     match values.optional(file, parse::path)? {
@@ -91,7 +94,7 @@ pub(super) fn direct_or_file<T>(
 ) -> Result<Option<T>, ConfigError> {
     let read = |path: &Path| {
         let bytes = file::read(path, MAX_SECRET_FILE_BYTES)?;
-        parse(&bytes).ok_or_else(|| format!("must hold {}", direct.kind))
+        parse(&bytes).ok_or_else(|| format!("must hold {}{NOT_COUNTED}", direct.kind))
     };
     let named = values.optional(file, parse::path)?;
     match (values.optional(direct, |text| parse(text.as_bytes()))?, named) {
@@ -125,8 +128,8 @@ pub(super) fn revocable<T>(
         .map_err(|fault| ConfigError::named_file(setting.name, &fault.path, fault.reason))
 }
 
-/// Checks the addresses for other nodes: one that other machines can reach needs a cluster secret, and an unspecified
-/// one needs a host to advertise, or seeds by which to find the node's own address.
+/// Checks the addresses for other nodes: seeds need a cluster secret, as does an address that other machines can reach.
+/// An unspecified address needs a host to advertise, or seeds by which to find the node's own address.
 pub(super) fn cluster(values: &Values, has_secret: bool) -> Vec<ConfigError> {
     // An invalid value is already reported; it must not count as missing here.
     let has_secret =
@@ -136,7 +139,7 @@ pub(super) fn cluster(values: &Values, has_secret: bool) -> Vec<ConfigError> {
         || values.is_faulty(&table::ADVERTISE_HOST)
         || !seeds.is_empty()
         || values.is_faulty(&table::CLUSTER_SEEDS);
-    let mut errors = Vec::new();
+    let mut errors = Vec::from_iter((!has_secret && !seeds.is_empty()).then_some(ConfigError::SeedsWithoutSecret));
     for setting in [&table::GRPC_ADDR, &table::GOSSIP_ADDR, &table::TURN_LINK_ADDR] {
         if values.is_faulty(setting) {
             continue;

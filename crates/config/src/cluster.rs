@@ -20,7 +20,7 @@ pub struct ClusterConfig {
     pub cluster_id: ClusterId,
     /// Gossip addresses of nodes to join, as `host:port`; if empty, this node starts a cluster.
     pub seeds: Vec<String>,
-    /// Whether the node has neither seeds nor a secret, and therefore lets no other node join it.
+    /// Whether the node has no secret, and therefore has no seeds and lets no other node join it.
     pub is_lone: bool,
     /// Time-out for finding other nodes if there are seeds; after it the node serves alone.
     pub join_timeout: Duration,
@@ -55,7 +55,7 @@ impl ClusterConfig {
         Ok(Self {
             node_id: values.optional(&table::NODE_ID, parse::name)?,
             cluster_id: values.required(&table::CLUSTER_ID, parse::name)?,
-            is_lone: seeds.is_empty() && secret.is_none(),
+            is_lone: secret.is_none(),
             seeds,
             join_timeout: values.duration(&table::JOIN_TIMEOUT_SECS)?,
             secret,

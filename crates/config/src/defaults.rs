@@ -69,13 +69,12 @@ fn turn_credentials(values: &mut Values) {
 /// Whoever keeps clients on loopback has a proxy or a login in front, and takes that for the only way in. So libp2p,
 /// which serves mailboxes too, and TURN listen at the same address, unless the operator has asked for them.
 fn loopback(values: &mut Values) {
-    let Some(ip) = loopback_of(values, &table::LISTEN_ADDR) else { return };
-    let has_public_tls = has_tls(values) && loopback_of(values, &table::TLS_LISTEN_ADDR).is_none();
-    let is_for_dusk = values.origins().values().any(|origin| origin.name.starts_with(DUSK));
-    if has_public_tls || is_for_dusk || values.is_chosen(&table::SERVICES) {
+    let Some(ip) = only_way_in(values) else { return };
+    if values.origins().values().any(|origin| origin.name.starts_with(DUSK)) {
         return;
     }
-    let (has_peers, has_callers) = (expects_peers(values), expects_callers(values));
+    let has_peers = expects_peers(values);
+    let has_callers = expects_callers(values);
     // Each serves the other: peers get their TURN credentials over libp2p, and then call through TURN.
     let gives_credentials = values.is_on(&table::TURN_P2P_CREDENTIALS);
     let has_secret = values.is_given(&table::TURN_SECRET) || values.is_given(&table::TURN_SECRET_FILE);
@@ -90,6 +89,20 @@ fn loopback(values: &mut Values) {
     if !(has_callers || has_peers && gives_credentials) {
         values.set_default(&table::TURN_LISTEN_IPS, &ip.to_string());
     }
+}
+
+/// Whether libp2p may serve mailboxes. They would bypass the proxy in front of a client port on loopback, so it is not
+/// enough that libp2p has left loopback for TURN's credentials, for Dusk, or because one of its limits is set.
+pub(super) fn has_mailboxes_for_peers(values: &Values) -> bool {
+    let openers = [&table::P2P_ENABLED, &table::P2P_LISTEN, &table::P2P_PORT, &table::P2P_EXTERNAL_ADDRS];
+    let mut origins = openers.into_iter().flat_map(|setting| values.chosen_origins(setting));
+    only_way_in(values).is_none() || p2p::listens_on_loopback(values) || origins.any(|of| !of.name.starts_with(DUSK))
+}
+
+/// Returns the address of the client port, if it is on loopback and the operator has asked for no other way in.
+fn only_way_in(values: &Values) -> Option<IpAddr> {
+    let has_public_tls = has_tls(values) && loopback_of(values, &table::TLS_LISTEN_ADDR).is_none();
+    loopback_of(values, &table::LISTEN_ADDR).filter(|_| !has_public_tls && !values.is_chosen(&table::SERVICES))
 }
 
 fn loopback_of(values: &Values, address: &Setting) -> Option<IpAddr> {
@@ -164,6 +177,27 @@ mod tests {
         let local = config(&[("RELAY_LISTEN_ADDR", "[::1]:8080")]);
         assert_eq!(local.shown["RELAY_P2P_LISTEN"].text, "/ip6/::1/tcp/4001,/ip6/::1/udp/4001/quic-v1");
         assert_eq!(local.turn.server.unwrap().listen, Some([None, "::1".parse().ok()]));
+    }
+
+    #[test]
+    fn beside_a_client_port_on_loopback_other_machines_get_mailboxes_only_on_request() {
+        let public_ip = ("RELAY_TURN_PUBLIC_IP", "192.0.2.1");
+        let cases: [(Pairs<'_>, bool); 10] = [
+            (&[], true),
+            (&[public_ip], false),
+            (&[("RELAY_TURN_USER_RATE", "1000000")], false),
+            (&[("DUSK_TURN_PUBLIC_IP", public_ip.1)], false),
+            (&[("DUSK_RELAY_PORT", "4002")], false),
+            (&[("RELAY_P2P_MAX_CIRCUITS", "5")], false),
+            (&[public_ip, ("RELAY_SERVICES", "all")], true),
+            (&[public_ip, ("RELAY_P2P_ENABLED", "true")], true),
+            (&[public_ip, ("RELAY_P2P_PORT", "4002")], true),
+            (&[public_ip, TLS], true),
+        ];
+        for (pairs, expected) in cases {
+            assert_eq!(config(&[&[("HOST", "127.0.0.1")], pairs].concat()).p2p_mailboxes, expected, "{pairs:?}");
+            assert!(config(pairs).p2p_mailboxes, "{pairs:?}");
+        }
     }
 
     #[test]

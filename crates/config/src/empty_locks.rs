@@ -34,7 +34,7 @@ pub(super) fn check(values: &Values, sources: &Sources) -> Vec<ConfigError> {
             &[&table::TURN_SECRET, &table::TURN_SECRET_FILE, &table::TURN_USERS_FILE],
             "libp2p peers would get TURN credentials without any secret",
         ),
-        (true, &[&table::CLUSTER_SECRET, &table::CLUSTER_SECRET_FILE], "nodes would not authenticate each other"),
+        (true, &[&table::CLUSTER_SECRET, &table::CLUSTER_SECRET_FILE], "no other node could join"),
         (
             has_regions,
             &[

@@ -49,6 +49,16 @@ pub enum ConfigError {
         /// The variable.
         name: String,
     },
+    /// A comment, or a variable that nothing has replaced, stands where a value should be.
+    #[error("{name} has {what} in place of its value: give it a value, or remove it")]
+    Placeholder {
+        /// The setting's name.
+        setting: &'static str,
+        /// The name that the operator has typed.
+        name: String,
+        /// What stands there.
+        what: &'static str,
+    },
     /// The configuration file cannot be read.
     #[error("cannot read the configuration file {path}: {reason}; check --config and RELAY_CONFIG")]
     File {
@@ -73,8 +83,7 @@ pub enum ConfigError {
         /// The file.
         path: PathBuf,
     },
-    /// An environment variable is not a setting, but its name looks like one that protects something, so it is an error
-    /// and not a warning.
+    /// An environment variable is not a setting, but was probably meant as one.
     #[error(
         "{name} is not a setting, and ignoring it could leave the relay unprotected: correct or unset it{}",
         is_meant(*meant)
@@ -205,6 +214,12 @@ pub enum ConfigError {
         /// The setting with the address.
         setting: &'static str,
     },
+    /// There are seeds, and no cluster secret.
+    #[error(
+        "RELAY_CLUSTER_SEEDS needs a cluster secret, or every user of a machine could join the cluster: set \
+         RELAY_CLUSTER_SECRET to the same value on all nodes"
+    )]
+    SeedsWithoutSecret,
     /// The admin port is reachable from other machines without authentication.
     #[error(
         "RELAY_ADMIN_ADDR must be a loopback address such as 127.0.0.1 unless the port is protected: set \
@@ -274,9 +289,10 @@ impl ConfigError {
     /// The setting that has no valid value in its layer because of this error.
     pub(super) fn faulty_setting(&self) -> Option<&'static str> {
         match self {
-            Self::Invalid { setting, .. } | Self::Conflict { setting, .. } | Self::NotText { setting, .. } => {
-                Some(setting)
-            }
+            Self::Invalid { setting, .. }
+            | Self::Conflict { setting, .. }
+            | Self::NotText { setting, .. }
+            | Self::Placeholder { setting, .. } => Some(setting),
             _ => None,
         }
     }

@@ -22,12 +22,14 @@ pub(super) fn reason(alias: Alias, text: &str) -> Option<&'static str> {
     if is_service_link(alias.name, text) {
         return Some("Kubernetes has set it for a service of that name");
     }
-    let is_name = alias.name == "HOST" && !text.is_empty() && parse::ip(text).is_none();
+    // No shell sets it to a text with a comment.
+    let is_name = alias.name == "HOST" && !text.is_empty() && !text.contains('#') && parse::ip(text).is_none();
     is_name.then_some("it is not an IP address, and was probably set by a shell or by conda")
 }
 
 /// Whether a variable describes a service `NAME` to containers: `NAME_SERVICE_HOST`, `NAME_SERVICE_PORT`,
-/// `NAME_PORT=tcp://10.96.0.7:80`, `NAME_PORT_80_TCP_ADDR` and similar ones.
+/// `NAME_PORT=tcp://10.96.0.7:80`, `NAME_PORT_80_TCP_ADDR` and similar ones. Docker's links add the variables of
+/// the other container, as `NAME_ENV_VARIABLE`.
 pub(super) fn is_service_link(name: &str, text: &str) -> bool {
     let is_url = || ["tcp://", "udp://", "sctp://"].iter().any(|scheme| text.starts_with(scheme));
     let is_of_port = || {
@@ -40,6 +42,7 @@ pub(super) fn is_service_link(name: &str, text: &str) -> bool {
         || name.ends_with("_SERVICE_PORT")
         || name.contains("_SERVICE_PORT_")
         || (name.ends_with("_PORT") && is_url())
+        || name.contains("_ENV_")
         || is_of_port()
 }
 

@@ -9,6 +9,7 @@ use super::ignored_variables::rank;
 use super::kind::{Kind, Unit};
 use super::origin::{LayerKind, Origin};
 use super::parse;
+use super::placeholders;
 use super::setting::{Alias, Meaning, Setting};
 use super::spelling;
 use super::table::SETTINGS;
@@ -73,6 +74,10 @@ impl Layer {
         text: &str,
         errors: &mut Vec<ConfigError>,
     ) {
+        if let Some(what) = placeholder(setting, text) {
+            let error = ConfigError::Placeholder { setting: setting.name, name: name.to_owned(), what };
+            return self.refuse(setting, name, meaning, error, errors);
+        }
         // Quotes are kept in a shared secret, because other nodes may have read them as a part of it.
         let is_shared = matches!(setting.kind, Kind::Secret);
         let text = if is_shared { trimmed(text) } else { unquoted(text) };
@@ -133,11 +138,18 @@ impl Layer {
     }
 }
 
+/// Says what `text` is, if it only stands where a value should be.
+fn placeholder(setting: &Setting, text: &str) -> Option<&'static str> {
+    // The name of a topic may begin with `#`.
+    let is_comment = !matches!(setting.kind, Kind::Topics) && text.lines().any(placeholders::is_comment);
+    if is_comment && placeholders::is_blank(text.as_bytes()) {
+        return Some("a comment");
+    }
+    (setting.is_secret() && placeholders::is_reference(text)).then_some("a variable that nothing has replaced")
+}
+
 /// A warning about an accepted value that the operator probably means otherwise.
 fn warning(setting: &Setting, name: &str, text: &str) -> Option<String> {
-    let is_reference = |text: &str| {
-        [("${", '}'), ("$(", ')')].iter().any(|(open, close)| text.starts_with(open) && text.ends_with(*close))
-    };
     match setting.kind {
         Kind::Choice { replaced, .. } => {
             let (word, taken) = replaced.iter().find(|(word, _)| word.eq_ignore_ascii_case(text))?;
@@ -149,8 +161,8 @@ fn warning(setting: &Setting, name: &str, text: &str) -> Option<String> {
         Kind::Url | Kind::ClientUrl | Kind::Peers if has_invalid_port(&spelling::canonical(setting.kind, text)) => {
             Some(format!("{name} has a port that is no number up to 65535: the URL counts as one without a port"))
         }
-        _ if setting.is_secret() && is_reference(text) => {
-            Some(format!("{name} refers to a variable that nothing has replaced, so everybody can guess the secret"))
+        Kind::Secret | Kind::SigningSecret if placeholders::before_comment(text).is_some() => {
+            Some(format!("the comment behind the value of {name} is taken for a part of it"))
         }
         Kind::Secret if text != unquoted(text) => {
             Some(format!("the quotes around the value of {name} are taken for a part of it"))

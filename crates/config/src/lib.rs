@@ -24,6 +24,7 @@ mod admin_roles;
 mod as_given;
 mod auth;
 mod auth_values;
+mod changes;
 mod check;
 mod cluster;
 mod defaults;
@@ -44,6 +45,7 @@ mod p2p;
 mod parse;
 mod partial;
 mod peer_url;
+mod placeholders;
 mod postgres;
 #[doc(hidden)]
 pub mod postgres_url;
@@ -66,6 +68,7 @@ mod tls;
 mod turn;
 mod turn_users;
 mod typed;
+mod unknown_variables;
 mod values;
 
 use std::collections::BTreeMap;
@@ -82,6 +85,8 @@ pub use admin_roles::AdminGrant;
 pub use auth::AuthConfig;
 #[doc(hidden)]
 pub use auth::TokenSettings;
+#[doc(hidden)]
+pub use changes::Fingerprints;
 pub use cluster::ClusterConfig;
 pub use error::{ConfigError, ConfigErrors};
 pub use federation::FederationConfig;
@@ -209,6 +214,8 @@ pub struct Config {
     pub p2p: P2pConfig,
     /// The libp2p key; `None`: the node keeps its own.
     pub p2p_key: Option<PeerKey>,
+    /// Whether libp2p peers may open mailboxes.
+    pub p2p_mailboxes: bool,
     /// The libp2p peers that may take a reservation.
     pub reservation_peers: ReservationPeers,
     /// GIF search for libp2p peers.
@@ -227,6 +234,8 @@ pub struct Config {
     pub origins: BTreeMap<&'static str, Origin>,
     /// The printable value of each setting, by setting name; settings without a value are omitted.
     pub shown: BTreeMap<&'static str, RedactedValue>,
+    #[doc(hidden)]
+    pub fingerprints: Fingerprints,
     /// Environment variables that start with `RELAY_` but are not settings; the node warns about them.
     pub unknown_variables: Vec<String>,
     /// Further warnings about the environment, such as variables that were ignored, with the reason.
@@ -260,7 +269,7 @@ impl Config {
         errors.extend(check::cluster(&values, !matches!(cluster_secret, Ok(None))));
         errors.extend(check::ports(&values));
         errors.extend(p2p::check_listen(&values));
-        errors.extend(sources.unknown_guards());
+        errors.extend(unknown_variables::check(&sources.environment));
         let mut config = Self::read(&values, sources, cluster_secret, errors)
             .map_err(|errors| ConfigErrors::explained(errors, &values))?;
         config.notes.extend(outbound::unusable_proxy(sources));

@@ -10,6 +10,7 @@ use multiaddr::{Multiaddr, PeerId};
 use tracing_subscriber::EnvFilter;
 
 pub(super) use super::networks::networks;
+use super::placeholders;
 use super::secret::Secret;
 use waystation_crypto::noise::StaticKey;
 use waystation_domain::ids::NodeId;
@@ -203,14 +204,13 @@ pub(super) fn client_url(text: &str) -> Option<&str> {
 
 /// Parses a secret without surrounding white space, such as the newline at the end of a file.
 pub(super) fn secret(bytes: &[u8]) -> Option<Secret> {
-    let bytes = bytes.trim_ascii();
-    (bytes.len() >= MIN_SECRET_BYTES).then(|| Secret::new(bytes))
+    (placeholders::secret_bytes(bytes) >= MIN_SECRET_BYTES).then(|| Secret::new(bytes.trim_ascii()))
 }
 
 /// Parses a secondary secret. An empty file gives an empty secret, which means that there is none, so the setting that
 /// names the file may stay when the old secret is withdrawn.
 pub(super) fn secondary_secret(bytes: &[u8]) -> Option<Secret> {
-    if bytes.trim_ascii().is_empty() { Some(Secret::new(b"")) } else { secret(bytes) }
+    if placeholders::is_blank(bytes) { Some(Secret::new(b"")) } else { secret(bytes) }
 }
 
 /// Parses a token that can follow `Bearer` in an HTTP header.

@@ -1,14 +1,15 @@
 //! Builds the typed configuration from the merged values.
 
+use super::changes::Fingerprints;
 use super::telemetry::Telemetry;
 use super::typed::Typed;
 use super::values::Values;
 use super::{
     AdminConfig, AuthConfig, ClusterConfig, Config, ConfigError, ConfigErrors, FederationAuth, FederationConfig,
     GifConfig, KubernetesConfig, Limits, LogConfig, MailboxConfig, MemoryConfig, MetricsConfig, NoiseConfig, P2pConfig,
-    PostgresConfig, ReservationPeers, RocksConfig, Secret, Sources, StorageBackend, TlsConfig, TraceConfig, TurnConfig,
-    VaultConfig, WebPushConfig, admin_roles, auth, check, defaults, outbound, p2p, parse, postgres, proxy_protocol,
-    secondary, services, table,
+    PostgresConfig, ReservationPeers, RocksConfig, Secret, Service, Sources, StorageBackend, TlsConfig, TraceConfig,
+    TurnConfig, VaultConfig, WebPushConfig, admin_roles, auth, check, defaults, outbound, p2p, parse, postgres,
+    proxy_protocol, secondary, services, table, unknown_variables,
 };
 
 impl Config {
@@ -85,6 +86,7 @@ impl Config {
             web_push: web_push?,
             p2p: P2pConfig::read(values)?,
             p2p_key: p2p_key?,
+            p2p_mailboxes: services::read(values)?.has(Service::Mailbox) && defaults::has_mailboxes_for_peers(values),
             reservation_peers: reservation_peers?,
             gif: gif?,
             turn: turn?,
@@ -94,7 +96,8 @@ impl Config {
             sources: sources.clone(),
             origins: values.origins(),
             shown: values.redacted(),
-            unknown_variables: sources.unknown_variables(),
+            fingerprints: Fingerprints::of(values),
+            unknown_variables: unknown_variables::names(&sources.environment),
             notes: [
                 check::without_effect(values),
                 p2p::unusable_external(values),

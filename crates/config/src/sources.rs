@@ -1,6 +1,6 @@
 //! Reads the layers of the configuration: the defaults, a TOML file, the environment and flags.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use ::config::{FileFormat, Source, Value, ValueKind};
 
 use super::error::ConfigError;
-use super::ignored_variables::{self, is_service_link};
+use super::ignored_variables;
 use super::layer::{Layer, ignored};
 use super::origin::LayerKind;
 use super::setting::{Alias, Meaning, Setting, canonical_key};
-use super::table::{self, SETTINGS};
+use super::table::SETTINGS;
 use super::telemetry::{self, Telemetry};
 use waystation_domain::spelling::unquoted;
 use waystation_platform::file;
@@ -55,34 +55,6 @@ impl Sources {
         let file = self.file_layer(errors);
         let environment = self.environment_layer(&file, errors);
         [Layer::defaults(errors), file, environment, self.flag_layer(errors)]
-    }
-
-    /// Environment variables that start with `RELAY_` but are not settings. Empty ones count as unset.
-    pub(super) fn unknown_variables(&self) -> Vec<String> {
-        let known: BTreeSet<_> = SETTINGS
-            .iter()
-            .flat_map(|setting| variables(setting))
-            .map(|alias| alias.name)
-            .chain([FILE_VARIABLE])
-            .collect();
-        let is_unknown = |(name, value): &(&String, &OsString)| {
-            let text = value.to_string_lossy();
-            let is_set = !unquoted(&text).is_empty();
-            is_set && name.starts_with("RELAY_") && !known.contains(name.as_str()) && !is_service_link(name, &text)
-        };
-        self.environment.iter().filter(is_unknown).map(|(name, _)| name.clone()).collect()
-    }
-
-    /// Errors for unknown variables that look like secrets, tokens or files: the operator meant to protect something,
-    /// and ignoring the variable would leave it open.
-    pub(super) fn unknown_guards(&self) -> impl Iterator<Item = ConfigError> {
-        let guards = |name: &String| {
-            name.starts_with("RELAY_AUTH_JWK") || ["_TOKEN", "_SECRET", "_FILE"].iter().any(|end| name.ends_with(end))
-        };
-        self.unknown_variables().into_iter().filter(guards).map(|name| {
-            let meant = table::nearest(&name);
-            ConfigError::UnknownGuard { name, meant }
-        })
     }
 
     fn environment_layer(&self, file: &Layer, errors: &mut Vec<ConfigError>) -> Layer {

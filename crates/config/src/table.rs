@@ -85,7 +85,7 @@ pub(super) use turn::*;
 pub(super) use vault::*;
 
 /// The similarity from which an unknown name counts as a misspelt setting; 1 is identical.
-const MIN_SIMILARITY: f64 = 0.7;
+pub(super) const MIN_SIMILARITY: f64 = 0.7;
 
 /// All parts of the table, in the order in which they are documented.
 const PARTS: [&[&Setting]; 24] = [
@@ -153,6 +153,10 @@ pub fn nearest(name: &str) -> Option<&'static str> {
 
 /// [`nearest`], as the whole setting.
 pub(super) fn nearest_setting(name: &str) -> Option<&'static Setting> {
+    // Some secrets can only be given in a file.
+    if let Some(file) = SETTINGS.iter().find(|setting| setting.name.strip_suffix("_FILE") == Some(name)) {
+        return Some(file);
+    }
     let similarity = |setting: &&Setting| strsim::normalized_damerau_levenshtein(name, setting.name);
     let nearest = SETTINGS.iter().copied().max_by(|one, other| similarity(one).total_cmp(&similarity(other)))?;
     (similarity(&nearest) >= MIN_SIMILARITY).then_some(nearest)

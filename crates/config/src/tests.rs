@@ -273,7 +273,14 @@ fn a_setting_without_effect_causes_a_warning_that_names_the_missing_one() {
         assert!(notes.len() == 1 && notes[0].contains(missing.0), "{notes:?}");
         assert_eq!(config(&[given, &[missing]].concat()).notes, [""; 0]);
     }
-    assert_eq!(config(&[("RELAY_CLUSTER_SEEDS", "127.0.0.1:7401,localhost:7402")]).notes, [""; 0]);
+    let local = [("RELAY_CLUSTER_SEEDS", "127.0.0.1:7401,localhost:7402"), ("RELAY_CLUSTER_SECRET", secret)];
+    assert_eq!(config(&local).notes, [""; 0]);
+}
+
+#[test]
+fn seeds_need_a_secret_even_on_loopback() {
+    let shown = errors(&[("RELAY_CLUSTER_SEEDS", "127.0.0.1:7401")]);
+    assert!(shown.len() == 1 && shown[0].contains("set RELAY_CLUSTER_SECRET"), "{shown:?}");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::fmt;
 
+use super::placeholders;
 use waystation_domain::spelling::unquoted;
 use waystation_security::reload::Partial;
 
@@ -61,9 +62,14 @@ fn user(line: &str) -> Result<(&str, TurnPassword), &'static str> {
     const NO_USER: &str = "must be name:password, name:0xKEY or user=name:password";
     let entry = line.strip_prefix("user").and_then(|rest| rest.trim_start().strip_prefix('=')).unwrap_or(line);
     let (name, password) = unquoted(entry).split_once(':').ok_or(NO_USER)?;
-    let (name, password) = (unquoted(name), unquoted(password));
+    let value = placeholders::before_comment(password).unwrap_or(password);
+    if placeholders::is_comment(password) || placeholders::is_reference(value) || unquoted(value).is_empty() {
+        return Err("has no password: a comment or a variable does not count");
+    }
+    let name = unquoted(name);
+    let password = unquoted(password);
     // Another option of coturn, such as `denied-peer-ip=::1`, must not become a user with a known password.
-    if name.is_empty() || name.contains('=') || password.is_empty() {
+    if name.is_empty() || name.contains('=') {
         return Err(NO_USER);
     }
     if name.len() > MAX_NAME_BYTES {
@@ -119,7 +125,8 @@ mod tests {
     #[test]
     fn an_error_names_the_line_and_not_its_text() {
         let long = format!("{}:hunter2", "x".repeat(509));
-        for bad in ["hunter2", ":hunter2", "bob:", "bob:0xhunter2", "denied-peer-ip=::1", "alice:hunter2", &long] {
+        let malformed = ["hunter2", ":hunter2", "bob:", "bob:0xhunter2", "denied-peer-ip=::1", "alice:hunter2", &long];
+        for bad in malformed.into_iter().chain(["bob: # hunter2", "bob:\"\" # hunter2", "bob:${hunter2}"]) {
             let error = parse(&format!("alice:first\n{bad}")).unwrap_err();
             assert!(error.starts_with("line 2 ") && !error.contains("hunter2"), "{bad}: {error}");
         }
@@ -127,7 +134,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_written_user_is_read(name in "[a-z@.0-9]{1,20}", password in "[a-zA-Z1-9:=#+/]{1,40}") {
+        fn a_written_user_is_read(name in "[a-z@.0-9]{1,20}", password in "#?[a-zA-Z1-9:=+/][a-zA-Z1-9:=#+/]{0,40}") {
             let users = parse(&format!("{name}:{password}")).unwrap();
             prop_assert_eq!(users.password(&name), Some(&TurnPassword::Text(password)));
         }

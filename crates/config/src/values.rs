@@ -18,6 +18,8 @@ pub(super) struct Values {
     given: BTreeMap<String, (Origin, String)>,
     faulty: BTreeSet<&'static str>,
     empty: BTreeMap<&'static str, String>,
+    /// The texts of the settings file for which a higher layer has others, by key.
+    overridden: BTreeMap<String, String>,
     /// The warnings of all layers.
     pub(super) notes: Vec<String>,
 }
@@ -26,11 +28,14 @@ impl Values {
     /// Merges layers, lowest first; `errors` are those found while reading them.
     pub(super) fn merge(layers: [Layer; 4], errors: &[ConfigError]) -> Result<Self, ConfigError> {
         let mut given = overlay(&layers).map_err(|error| ConfigError::Merge { reason: error.to_string() })?;
+        let in_file = layers.iter().flat_map(|layer| &layer.values).filter(|(_, (of, _))| of.layer == LayerKind::File);
+        let overridden = in_file.filter(|(key, (_, text))| given.get(*key).is_some_and(|(_, kept)| kept != text));
+        let overridden = overridden.map(|(key, (_, text))| (key.clone(), text.clone())).collect();
         // A switch has unset the setting.
         given.retain(|_, (_, text)| !text.is_empty());
         let faulty = errors.iter().filter_map(ConfigError::faulty_setting).collect();
         let empty = layers.iter().flat_map(|layer| &layer.empty).cloned().collect();
-        Ok(Self { given, faulty, empty, notes: layers.into_iter().flat_map(|layer| layer.notes).collect() })
+        Ok(Self { given, faulty, empty, overridden, notes: layers.into_iter().flat_map(|layer| layer.notes).collect() })
     }
 
     /// The origin of each setting's value; settings without a value are omitted. Keys of the file are spelled as
@@ -52,10 +57,7 @@ impl Values {
 
     /// The origins of a setting's value other than the default. A socket address may have two, for host and port.
     pub(super) fn chosen_origins(&self, setting: &Setting) -> Vec<Origin> {
-        let keys = match setting.kind {
-            Kind::Address => vec![host_key(setting), port_key(setting)],
-            _ => vec![setting.key()],
-        };
+        let keys = keys(setting);
         let origins = keys.iter().filter_map(|key| self.given.get(key)).map(|(origin, _)| origin.clone());
         let mut origins = Vec::from_iter(origins.filter(|origin| origin.layer != LayerKind::Default));
         origins.dedup();
@@ -157,13 +159,24 @@ impl Values {
         ip.zip(port).map(SocketAddr::from)
     }
 
-    /// The printable value of each setting; settings without a value are omitted.
-    pub(super) fn redacted(&self) -> BTreeMap<&'static str, RedactedValue> {
-        let text = |setting: &Setting| match setting.kind {
+    /// The value of a setting as text, which may be a secret.
+    pub(super) fn text(&self, setting: &Setting) -> Option<String> {
+        match setting.kind {
             Kind::Address => self.optional_address(setting).map(|address| address.to_string()),
             _ => self.given.get(&setting.key()).map(|(_, text)| text.clone()),
-        };
-        let redacted = |setting: &&Setting| Some((setting.name, RedactedValue::of(setting, &text(setting)?)));
+        }
+    }
+
+    /// The parts of a setting's value in the file that a variable or a flag overrides, if there are any.
+    pub(super) fn overridden(&self, setting: &Setting) -> Option<String> {
+        let keys = keys(setting);
+        let parts = Vec::from_iter(keys.iter().filter_map(|key| self.overridden.get(key)).map(String::as_str));
+        (!parts.is_empty()).then(|| parts.join(" "))
+    }
+
+    /// The printable value of each setting; settings without a value are omitted.
+    pub(super) fn redacted(&self) -> BTreeMap<&'static str, RedactedValue> {
+        let redacted = |setting: &&Setting| Some((setting.name, RedactedValue::of(setting, &self.text(setting)?)));
         SETTINGS.iter().filter_map(redacted).collect()
     }
 
@@ -201,6 +214,14 @@ fn overlay(layers: &[Layer]) -> Result<BTreeMap<String, (Origin, String)>, ::con
     let winners: BTreeMap<String, usize> = builder.build()?.try_deserialize()?;
     let values = winners.iter().filter_map(|(key, number)| layers.get(*number)?.values.get_key_value(key));
     Ok(values.map(|(key, value)| (key.clone(), value.clone())).collect())
+}
+
+/// The keys under which the value of a setting is stored.
+fn keys(setting: &Setting) -> Vec<String> {
+    match setting.kind {
+        Kind::Address => vec![host_key(setting), port_key(setting)],
+        _ => vec![setting.key()],
+    }
 }
 
 fn missing(setting: &Setting) -> ConfigError {

@@ -13,7 +13,7 @@ use libp2p::{Multiaddr, PeerId};
 
 use waystation_cluster::Cluster;
 use waystation_cluster::membership::{GOSSIP_DELAY, Membership};
-use waystation_config::{Config, Service};
+use waystation_config::Config;
 use waystation_observe::metrics::Metrics;
 use waystation_platform::time;
 use waystation_runtime::join_phase::JoinPhase;
@@ -131,7 +131,7 @@ impl Host {
             directory: Directory::open(config, addresses.clone(), records, context.clone()).await?,
             turn_credentials: turn_credentials.map(|settings| TurnCredentials::new(settings, context.metrics.clone())),
             gossip,
-            mailboxes: config.services.has(Service::Mailbox).then(|| Mailboxes::new(&config.memory, circuits.clone())),
+            mailboxes: config.p2p_mailboxes.then(|| Mailboxes::new(&config.memory, circuits.clone())),
             gifs: GifSearch::start(config, context.clone())?,
             autonat: Arc::new(autonat),
             connections,

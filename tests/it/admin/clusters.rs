@@ -7,6 +7,7 @@ use waystation::admin::proto::{
 use waystation::admin_client::AdminClient;
 
 use crate::support::admin::{admin, channel, printed, run};
+use crate::support::cluster::SECRET;
 use crate::support::federation::{
     FEDERATION_SECRET, federated_clusters, federation_settings, is_federated, other_cluster,
 };
@@ -104,7 +105,8 @@ async fn a_cluster_is_added_and_removed_while_the_node_runs() {
 #[tokio::test]
 async fn a_cluster_that_calls_itself_has_a_warning_which_is_logged_once() {
     const CLUSTER: &str = "calls-itself";
-    let eu = TestNode::named("eu", CLUSTER, "", &federation_settings("eu", "127.0.0.1:0", "")).await;
+    let sealed = [federation_settings("eu", "127.0.0.1:0", ""), vec![SECRET]].concat();
+    let eu = TestNode::named("eu", CLUSTER, "", &sealed).await;
     let proxy = TcpProxy::start(&[eu.node().federated.unwrap()]).await;
     let (operators, url) = (free_address(), proxy.url());
     let (admin_address, seed) = (operators.to_string(), eu.gossip().to_string());

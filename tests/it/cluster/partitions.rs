@@ -269,7 +269,7 @@ async fn a_paused_node_delivers_nothing_to_the_older_socket_of_a_vault_that_has_
 
 #[tokio::test]
 async fn a_request_to_a_node_that_dies_fails_at_once() {
-    let node = TestNode::named("asker", "a-question", "", &[]).await;
+    let node = TestNode::named("asker", "a-question", "", &[SECRET]).await;
     let seed = node.gossip().to_string();
     let settings = [("RELAY_NODE_ID", "asked"), ("RELAY_CLUSTER_ID", "a-question"), ("RELAY_CLUSTER_SEEDS", &seed)];
     let asked = Process::start(&settings).await;

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use tokio_util::sync::CancellationToken;
 
 use crate::support::backends::{apply, on_both_backends};
-use crate::support::cluster::live_nodes_are;
+use crate::support::cluster::{SECRET, live_nodes_are};
 use crate::support::everything::{SETTINGS, everything_is_at, write_through};
 use crate::support::mailbox_load::Load;
 use crate::support::metrics::metrics_sum_to;
@@ -61,7 +61,7 @@ async fn three_nodes_are_rolled_to_this_version_and_back_under_load_and_lose_not
 
 #[tokio::test]
 async fn a_node_that_meets_one_that_is_too_old_exits_before_it_serves_and_says_what_to_do() {
-    let old = TestNode::named("old", "outdated", "", &[]).await;
+    let old = TestNode::named("old", "outdated", "", &[SECRET]).await;
     old.node().membership.announce_version("0.5.0").await;
     let seed = old.gossip().to_string();
     let mut new = Process::launch_with_log(&[("RELAY_CLUSTER_ID", "outdated"), ("RELAY_CLUSTER_SEEDS", &seed)]);

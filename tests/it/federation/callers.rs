@@ -8,6 +8,7 @@ use waystation::config::PeerUrl;
 use waystation::federation::proto::{Batch, CircuitCall, Hello, OffloadPart, PullRequest};
 use waystation::observe::problems::Kind;
 
+use crate::support::cluster::SECRET;
 use crate::support::fake_cluster::{FakeClient, hello_of};
 use crate::support::federation::{
     FEDERATION_SECRET, NO_CATCH_UP, NO_PEERS, ONLY_LISTED, federation_link_is, federation_settings, is_federated,
@@ -147,7 +148,8 @@ async fn the_setting_allows_callers_that_are_not_dialled() {
 async fn all_nodes_of_a_released_region_are_served_but_no_namesake() {
     let (authority, [a, b]) = (Authority::new(), [free_address(), free_address()]);
     let cluster = ("RELAY_CLUSTER_ID", "production");
-    let first = Process::start_binary(&released(), &Setup::new(&authority, "us-1", b, a).with(&[cluster])).await;
+    let first =
+        Process::start_binary(&released(), &Setup::new(&authority, "us-1", b, a).with(&[cluster, SECRET])).await;
     let eu = Setup::new(&authority, "eu-1", a, b).start().await;
     let (setup, seed) = (calling(&authority, "us-2", &eu), first.gossip.to_string());
     let second = Process::start_binary(&released(), &setup.with(&[cluster, ("RELAY_CLUSTER_SEEDS", &seed)])).await;

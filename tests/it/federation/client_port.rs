@@ -81,7 +81,7 @@ async fn a_cluster_needs_the_secret_at_the_client_port_and_no_token() {
     assert_eq!(plain.next_binary().await[0], 21, "gRPC without TLS gets an alert");
     assert!(!other_cluster(&stranger).up && metric(us.public, "waystation_federation_callers").await == 0.0);
 
-    let eu = node("eu", free_address(), &url, &[FEDERATION_SECRET, (WEBSOCKET.0, "false")]).await;
+    let eu = node("eu", free_address(), &url, &[FEDERATION_SECRET, (WEBSOCKET.0, "false"), tokens]).await;
     is_federated(&eu, 1).await;
     assert!(Socket::open(eu.public, "/federation", None).await.is_err());
 }

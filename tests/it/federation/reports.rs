@@ -55,7 +55,7 @@ async fn each_key_that_differs_has_a_warning_and_equal_keys_have_none() {
 
 #[tokio::test]
 async fn both_regions_warn_if_only_one_asks_for_tokens() {
-    let (eu, us) = two_clusters(&[], [&as_settings(&keys(1)[..1]), &[]]).await;
+    let (eu, us) = two_clusters(&[], [&as_settings(&keys(1)[..1]), &[("RELAY_AUTH_SERVICES", "none")]]).await;
     for (node, expected) in [(&eu, "token here but not there"), (&us, "token there but not here")] {
         let warnings = peer(node).await.warnings;
         assert_eq!(warnings.iter().filter(|warning| warning.contains(expected)).count(), 2, "{warnings:?}");

@@ -9,7 +9,7 @@ use waystation::domain::mailbox::{BlobId, MessageKey, Stamp};
 use waystation::platform::time::now;
 
 use crate::support::backends::{apply, on_both_backends};
-use crate::support::cluster::{all_meet, heal, split};
+use crate::support::cluster::{SECRET, all_meet, heal, split};
 use crate::support::federation::{federated_clusters_by_proxy, is_federated};
 use crate::support::mailbox::{deliver_from_second, expect_only_new};
 use crate::support::metrics::{count, counter_is};
@@ -65,7 +65,8 @@ async fn a_blob_acknowledged_at_another_node_while_its_holder_is_unreachable_is_
 #[tokio::test]
 async fn a_restarted_node_writes_tombstones_for_a_holder_that_was_killed_before() {
     let (folders, cluster) = ([TempDir::new().unwrap(), TempDir::new().unwrap()], "a-killed-holder");
-    let start_first = async || TestNode::named("first", cluster, "", &on_disk(folders[0].path())).await;
+    let sealed = [&on_disk(folders[0].path())[..], &[SECRET]].concat();
+    let start_first = async || TestNode::named("first", cluster, "", &sealed).await;
     let start_second = async |first: &TestNode| {
         let seed = first.gossip().to_string();
         let names = [("RELAY_NODE_ID", "second"), ("RELAY_CLUSTER_ID", cluster), ("RELAY_CLUSTER_SEEDS", &seed)];

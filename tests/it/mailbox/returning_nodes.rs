@@ -11,7 +11,7 @@ use waystation::domain::mailbox::MailboxKey;
 use waystation::platform::time::monotonic;
 
 use crate::support::backends::{apply, on_both_backends};
-use crate::support::cluster::{heal, kill, split};
+use crate::support::cluster::{SECRET, heal, kill, split};
 use crate::support::mailbox::{deliver_from_second, expect_only_new, proven_id, store_backlog};
 use crate::support::metrics::counter_is;
 use crate::support::{Process, TestMailbox, TestNode, free_address, id, until, until_async};
@@ -221,9 +221,9 @@ async fn a_paused_node_answers_once_the_holder_of_a_blob_knows_its_acknowledgmen
 
 #[tokio::test]
 async fn a_message_is_not_delivered_again_if_its_node_returns_during_its_acknowledgment() {
-    let first = TestNode::named("first", "a-slow-third", "", &[]).await;
+    let first = TestNode::named("first", "a-slow-third", "", &[SECRET]).await;
     let seed = first.gossip().to_string();
-    let second = TestNode::named("second", "a-slow-third", &seed, &[]).await;
+    let second = TestNode::named("second", "a-slow-third", &seed, &[SECRET]).await;
     let third = [("RELAY_NODE_ID", "third"), ("RELAY_CLUSTER_ID", "a-slow-third"), ("RELAY_CLUSTER_SEEDS", &seed)];
     let third = Process::start(&third).await;
     let nodes = [first, second];

@@ -1,6 +1,6 @@
 //! A stopping node asks Kubernetes whether it is being removed. `make kubernetes` tries the same with real pods.
 
-use crate::support::cluster::live_nodes_are;
+use crate::support::cluster::{SECRET, live_nodes_are};
 use crate::support::federation::{federation_link_is, federation_settings};
 use crate::support::https_server::HttpsServer;
 use crate::support::offload::blobs;
@@ -61,7 +61,7 @@ impl Pod {
 /// Whether the pod hands its blob to the first pod after these answers of the API server.
 async fn evacuates(is_ephemeral: &str, answers: &[(u16, &'static str)]) -> bool {
     let cluster = uuid::Uuid::new_v4().to_string();
-    let other = TestNode::named("relay-0", &cluster, "", &[]).await;
+    let other = TestNode::named("relay-0", &cluster, "", &[SECRET]).await;
     let pod = Pod::start(&[
         ("RELAY_CLUSTER_ID", &cluster),
         ("RELAY_CLUSTER_SEEDS", &other.gossip().to_string()),
@@ -100,7 +100,7 @@ async fn a_removed_pod_waits_for_one_that_stays_and_sends_nothing_abroad() {
     let (cluster, address) = (uuid::Uuid::new_v4().to_string(), free_address().to_string());
     let (federated, url) = (("RELAY_FEDERATION_ENABLED", "true"), format!("http://{address}"));
     let abroad = TestNode::start(&federation_settings("us", &address, "")).await;
-    let region = [federated, ("RELAY_FEDERATION_ADDR", "127.0.0.1:0"), ("RELAY_FEDERATION_PEERS", &url)];
+    let region = [federated, ("RELAY_FEDERATION_ADDR", "127.0.0.1:0"), ("RELAY_FEDERATION_PEERS", &url), SECRET];
     let mut pod = Pod::start(&[&region[..], &[("RELAY_CLUSTER_ID", &cluster), OWN_SEED]].concat()).await;
     federation_link_is(pod.process.public, &url, true).await;
     pod.process.sigterm();

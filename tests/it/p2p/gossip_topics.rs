@@ -6,7 +6,7 @@ use libp2p::{Multiaddr, Stream, StreamProtocol};
 use libp2p_stream::IncomingStreams;
 
 use super::gossip::{p2p, raw_subscriber, rpc_stream, send_rpc, subscriber, subscriptions};
-use crate::support::cluster::live_nodes_are;
+use crate::support::cluster::{SECRET, live_nodes_are};
 use crate::support::gossiper::{As, Gossiper, MESHSUB, PubsubMessage, publishing, subscribing, unsubscribing};
 use crate::support::metrics::{count, counter_is};
 use crate::support::p2p::{next_message, relay, relay_id, with};
@@ -160,7 +160,7 @@ async fn gossip_that_is_dropped_for_a_reason_of_configuration_causes_one_warning
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_warns_of_a_topic_that_only_other_nodes_forward() {
     let mut without = Process::start_with_log(&with(&[WARNINGS, ("RELAY_CLUSTER_ID", "other-topics"), OWN_SEED])).await;
-    let node = TestNode::named("rooms", "other-topics", &without.gossip.to_string(), &with(&[ROOMS])).await;
+    let node = TestNode::named("rooms", "other-topics", &without.gossip.to_string(), &with(&[ROOMS, SECRET])).await;
     live_nodes_are(vec![without.public, node.public], 2).await;
     node.links_are(1).await;
     let publisher = subscriber(&node, ROOM).await;

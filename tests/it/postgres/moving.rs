@@ -8,7 +8,7 @@ use waystation::store::data_dir::LAST_DATABASE;
 
 use super::database::Database;
 use crate::support::admin::{printed, run};
-use crate::support::cluster::{all_meet, kill};
+use crate::support::cluster::{SECRET, all_meet, kill};
 use crate::support::mailbox::proven_id;
 use crate::support::offload::{STORAGE, acknowledge, fill, numbers, read};
 use crate::support::{
@@ -75,7 +75,7 @@ async fn a_move_shows_its_progress_waits_for_the_database_and_keeps_clients_wait
 
     // The move begins when the node has found its cluster.
     database.goes_away();
-    let _seed = TestNode::named("seed", "moving", "", &[("RELAY_GOSSIP_ADDR", &seed.to_string())]).await;
+    let _seed = TestNode::named("seed", "moving", "", &[("RELAY_GOSSIP_ADDR", &seed.to_string()), SECRET]).await;
     until_async("the status has the error", async || status(admin).await["store"]["moving_in"]["error"] != "").await;
     assert_eq!(get(public, "/ready").await.status, 503);
     assert_eq!(get(public, "/health").await.status, 200);
@@ -190,7 +190,7 @@ async fn a_node_leaves_its_database_only_while_another_node_uses_it() {
     node.stop().await;
 
     // A node with a disk of its own is no help.
-    let other = TestNode::named("other", "moving", "", &[]).await;
+    let other = TestNode::named("other", "moving", "", &[SECRET]).await;
     let seed = other.gossip().to_string();
     let mut process = Process::launch_with_log(&mover.settings(&[("RELAY_CLUSTER_SEEDS", &seed)]));
     while !process.log_line().await.unwrap().contains("no running node of its cluster uses that database") {}

@@ -1,7 +1,7 @@
 //! Web Push in a mixed cluster, in which a node of the last release is not set up to send pushes itself.
 
 use super::Setup;
-use crate::support::cluster::live_nodes_are;
+use crate::support::cluster::{SECRET, live_nodes_are};
 use crate::support::release::released;
 use crate::support::{Process, TestNode};
 
@@ -9,9 +9,9 @@ use crate::support::{Process, TestNode};
 #[ignore = "needs the last release"]
 async fn a_node_without_web_push_keeps_a_subscription_for_the_others() {
     let mut setup = Setup::new().await;
-    let old = Process::start_binary(&released(), &[("RELAY_CLUSTER_ID", "mixed-push")]).await;
+    let old = Process::start_binary(&released(), &[("RELAY_CLUSTER_ID", "mixed-push"), SECRET]).await;
     let join = async |name: &str, setup: &Setup| {
-        let node = TestNode::named(name, "mixed-push", &old.gossip.to_string(), &setup.with(&[])).await;
+        let node = TestNode::named(name, "mixed-push", &old.gossip.to_string(), &setup.with(&[SECRET])).await;
         live_nodes_are(vec![old.public, node.public], 2).await;
         node.links_are(1).await;
         node

@@ -9,7 +9,7 @@ import { test } from "node:test";
 import { promisify } from "node:util";
 import * as current from "waystation-client";
 import { fileStore } from "waystation-client/node";
-import { newDirectory, startNode } from "../support/node.js";
+import { CLUSTER, newDirectory, startNode } from "../support/node.js";
 import { startDead } from "../support/scripted.js";
 import { chunkPoster, numbers, startReader, startUser, untilEmpty } from "../support/user.js";
 
@@ -74,18 +74,18 @@ async function commandOf(binary, node) {
 }
 
 test("in a mixed cluster, a refusal at the new node loses nobody else's mail", async (t) => {
-  const old = await startNode(t, {}, WAYSTATION_RELEASED);
+  const old = await startNode(t, CLUSTER, WAYSTATION_RELEASED);
   const [alice, stranger] = [startUser(t, old, { library: released }), startUser(t, old, { library: released })];
   const isBlocked = (sender) => sender === stranger.id && "refuse";
-  const bob = startUser(t, await startNode(t, { RELAY_CLUSTER_SEEDS: old.gossip }), { isBlocked });
+  const bob = startUser(t, await startNode(t, { ...CLUSTER, RELAY_CLUSTER_SEEDS: old.gossip }), { isBlocked });
   for (const text of numbers(3)) for (const sender of [stranger, alice]) await sender.send(bob.id, text);
   assert.deepEqual(await bob.texts(3), numbers(3));
   await untilEmpty(old, bob.identity);
 });
 
 test("in a mixed cluster, copies and lifetimes from a new node reach clients of a released one", async (t) => {
-  const old = await startNode(t, {}, WAYSTATION_RELEASED);
-  const alice = startUser(t, await startNode(t, { RELAY_CLUSTER_SEEDS: old.gossip }));
+  const old = await startNode(t, CLUSTER, WAYSTATION_RELEASED);
+  const alice = startUser(t, await startNode(t, { ...CLUSTER, RELAY_CLUSTER_SEEDS: old.gossip }));
   const [bob, carol] = [startUser(t, old), startUser(t, old, { library: released })];
   await alice.sendToMany([bob.id, alice.id], "all");
   await alice.send(carol.id, "…", { lifetimeMs: 600_000, wake: false });

@@ -28,8 +28,8 @@ settings! {
     CLUSTER_SECRET = Setting::new(
         "RELAY_CLUSTER_SECRET",
         Kind::Secret,
-        "Shared secret with which the nodes of a cluster authenticate each other. Required unless they communicate \
-         over loopback and all have seeds",
+        "Shared secret with which the nodes of a cluster authenticate each other. Without it, the node has no \
+         seeds, and lets no other join",
     );
     CLUSTER_SECRET_FILE = Setting::new("RELAY_CLUSTER_SECRET_FILE", Kind::Path, "File with the cluster secret");
     CLUSTER_SECONDARY_SECRET = Setting::new(

@@ -186,14 +186,6 @@ fn a_url_whose_port_is_no_port_causes_a_warning() {
 }
 
 #[test]
-fn a_secret_that_is_an_unknown_variable_causes_a_warning() {
-    for secret in ["$(CLUSTER_SECRET)", "${CLUSTER_SECRET}"] {
-        let notes = config(&[("RELAY_CLUSTER_SECRET", secret)]).notes;
-        assert!(notes.len() == 1 && notes[0].contains("can guess") && !notes[0].contains(secret), "{notes:?}");
-    }
-}
-
-#[test]
 fn quotes_are_a_part_of_a_secret_and_cause_a_warning() {
     let config = config(&[("RELAY_CLUSTER_SECRET", "\"0123456789abcdef\"")]);
     assert_eq!(config.cluster.secret.unwrap().expose().len(), 18);
