@@ -7,9 +7,10 @@ BEGIN {
     print "# with a secret or another lock that is set but empty."
     print "#"
     print "#   sudo waystation check-config --config /etc/waystation/waystation.toml   # names every error"
+    print "#   sudo waystation admin reload                                            # applies rates and quotas"
     print "#   sudo systemctl restart waystation                                       # drains first"
     print "#"
-    print "# Relative paths begin at /var/lib/waystation. Only root can read this file, so it may hold secrets."
+    print "# Relative paths begin at /var/lib/waystation. Only root and the relay can read this file, so it may hold secrets."
 }
 
 # Columns: setting, default, range, aliases, meaning.

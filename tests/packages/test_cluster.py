@@ -3,7 +3,7 @@
 from tests.harness.until import until
 from tests.packages.documentation import example
 
-SECRET = "/etc/credstore/waystation.cluster-secret"
+SECRET = "/etc/waystation/cluster-secret"
 
 
 def test_two_machines_find_each_other(boot, package):
@@ -14,7 +14,7 @@ def test_two_machines_find_each_other(boot, package):
     for machine in machines:
         machine.write("/etc/hosts", names)
         machine.run("chmod", "0644", "/etc/hosts")
-        machine.write(SECRET, "one secret for both of them")
+        machine.run("install", "--group=waystation", "--mode=0640", "/dev/stdin", SECRET, stdin="one secret for both of them")
         machine.configure(example("Debian package", "toml"))
     for machine in machines:
         until("a cluster of two", lambda one=machine: "2 in service, 0 drain (sealed)" in one.run("waystation", "admin", "status"))

@@ -70,8 +70,14 @@ def test_secrets_are_handed_over(machine):
     assert "(sealed)" in machine.run("waystation", "admin", "status")
 
 
-def test_limits_are_reloaded_as_the_manual_says(machine):
-    machine.run("bash", "-c", example("Debian package", "sh", -1))
+def test_limits_are_reloaded_and_other_users_cannot_read_the_settings(machine):
+    assert machine.run("stat", "--format=%U:%G %a", SETTINGS) == "root:waystation 640\n"
+    machine.run("tee", SETTINGS, stdin="rate_limit = 5\n")
+    assert "RELAY_RATE_LIMIT" in machine.run("waystation", "admin", "reload")
+
+
+def test_so_they_are_from_a_file_that_only_root_could_read(machine):
+    machine.configure("rate_limit = 4\n")
     machine.await_relay()
     machine.run("tee", SETTINGS, stdin="rate_limit = 5\n")
     assert "RELAY_RATE_LIMIT" in machine.run("waystation", "admin", "reload")
