@@ -45,6 +45,7 @@ def test_the_page_names_what_is_missing_until_the_node_accepts_the_console(clust
         with cluster.start_console(*trust, "--token-file", str(token)):
             page.reload()
             expect(page.get_by_role("alert")).to_contain_text("The node has refused the token")
+            expect(page.get_by_role("alert")).to_contain_text("--token-file")
             expect(page.get_by_role("alert")).not_to_contain_text("comes back by itself")
             token.write_text(cluster.token.read_text())
             expect(page.locator(".node .state")).to_have_text("serving")

@@ -2,15 +2,12 @@
 
 import re
 import subprocess
-from urllib.request import ProxyHandler, build_opener
 
 import pytest
 from playwright.sync_api import expect
 
 from tests.console.cluster import running_cluster
-from tests.console.test_regions import RECIPIENT
-from tests.console.watch import Watch
-from tests.harness.node import Node
+from tests.console.watch import RECIPIENT, post
 from tests.harness.until import until
 
 # The elements that reach beyond the screen, or that have to be scrolled sideways.
@@ -26,22 +23,12 @@ def cluster(binary, module_path):
         yield cluster
 
 
-def _admin(watch: Watch, node: Node, *arguments: str) -> None:
-    watch.cluster.run("admin", "--addr", node.addresses["ADMIN"], *arguments).finish(60)
-
-
-def _post(node: Node, body: bytes) -> None:
-    """Its sender has no key, and so is known by its address."""
-    url = f"http://{node.addresses['LISTEN']}/v1/mailboxes/{RECIPIENT}"
-    build_opener(ProxyHandler({})).open(url, body, timeout=30).close()
-
-
 def test_an_address_is_listed_once_and_one_attachment_is_counted_as_one(watch, binary, tmp_path):
     page, first = watch.page, watch.cluster.nodes[0]
     watch.all_serve()
     options = ["--url", first.url, "--key", tmp_path / "key", "--attach", __file__]
     subprocess.run([binary, "send", *options, RECIPIENT], check=True, timeout=60, env={}, stdin=subprocess.DEVNULL)
-    _post(first, b"anonymous")
+    post(first, b"anonymous")
     watch.node(first).click()
     expect(page.locator("#senders tbody td:nth-child(2)")).to_have_text(["key", "address, 2 senders"])
     expect(page.locator("#mailboxes header")).to_contain_text("1 attachment took")
@@ -50,9 +37,22 @@ def test_an_address_is_listed_once_and_one_attachment_is_counted_as_one(watch, b
 def test_selected_text_outlasts_a_refresh_of_its_row(watch):
     row = watch.page.locator("#mailboxes tbody tr")
     row.locator(".hash").click()
-    _post(watch.cluster.nodes[0], b"another")
+    post(watch.cluster.nodes[0], b"another")
     expect(row.locator("td").nth(1)).to_have_text("3")
     assert watch.page.evaluate(SELECTION) == row.locator(".hash").text_content()
+
+
+def test_the_keyboard_copies_a_hash(watch):
+    page = watch.page
+    page.context.grant_permissions(["clipboard-read", "clipboard-write"])
+    page.get_by_role("button", name="Close").focus()
+    for key in ("Tab", "Tab", "Enter"):
+        page.keyboard.press(key)
+    shown = page.locator("#mailboxes .hash").text_content()
+    until("the hash is copied", lambda: page.evaluate("navigator.clipboard.readText()") == shown)
+    post(watch.cluster.nodes[0], b"refreshes the row")
+    expect(page.locator("#mailboxes tbody td").nth(1)).to_have_text("4")
+    expect(page.locator("#mailboxes button")).to_be_focused()
 
 
 def test_selected_text_moves_with_its_row(watch):
@@ -90,9 +90,9 @@ def test_the_hash_of_a_sender_can_be_blocked_and_purged(watch):
         page.locator("#senders tbody tr", has_text=kind).locator(".hash").click()
         copied = page.evaluate(SELECTION)
         if kind == "key":
-            _admin(watch, first, "block", copied)
+            watch.admin(first, "block", copied)
             expect(page.locator("#senders tbody tr", has_text=copied)).to_contain_text("key, blocked")
-        _admin(watch, first, "purge", "--sender", copied)
+        watch.admin(first, "purge", "--sender", copied)
     expect(watch.fact("Stored")).to_have_text(re.compile("^0 B"))
     expect(page.locator("#mailboxes .note")).to_have_text("None.")
 
@@ -136,7 +136,7 @@ def test_a_dismissed_node_is_no_problem(watch):
     page, (first, second, _) = watch.page, watch.cluster.nodes
     watch.cluster.processes[second].kill()
     expect(watch.node(second)).to_contain_text("Node lost")
-    _admin(watch, first, "dismiss", second.name)
+    watch.admin(first, "dismiss", second.name)
     expect(watch.node(second)).to_have_count(0)
     expect(page.locator("#problems-title")).to_have_text("No problems")
 

@@ -8,11 +8,8 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.console.cluster import MARKUP, REMOTE_URL, running_cluster
-from tests.console.watch import edited
+from tests.console.watch import IS_WHOLE, RECIPIENT, edited
 from tests.harness.until import until
-
-# Any valid public key will do, so this is the base point of Ed25519.
-RECIPIENT = "58" + "66" * 31
 
 # A vault, in a tab of its own: the console's page may connect to nothing else.
 VAULT = """async ([url, vault_id]) => {
@@ -38,7 +35,7 @@ def cluster(binary, module_path):
 def test_the_page_shows_the_nodes_their_links_and_the_other_region(watch):
     watch.all_serve()
     expect(watch.page.locator(".node b")).to_have_text([node.name for node in watch.cluster.nodes])
-    expect(watch.page.locator(".node .usage")).to_have_text([re.compile(r"0 clients\s*0 B")] * 3)
+    expect(watch.page.locator(".node .usage")).to_have_text([re.compile(r"0 clients\s*0 B of 1 GiB")] * 3)
     expect(watch.page.locator("#links .up")).to_have_count(3)
     expect(watch.page.locator("#federated h3")).to_have_text("Region us")
     expect(watch.page.locator("#federated .connector")).to_have_text("3 of 3 up")
@@ -102,6 +99,26 @@ def test_the_keys_of_one_address_are_added_up_among_the_senders(watch, tmp_path)
     page.get_by_role("button", name="Close").click()
 
 
+def test_a_tile_shows_how_full_its_store_is(watch):
+    def fill(cluster: dict[str, Any]) -> None:
+        cluster["nodes"][0]["usage"]["store"]["stored_bytes"] = 3 << 28
+
+    tile = watch.node(watch.cluster.nodes[0])
+    with edited(watch.page, fill):
+        expect(tile).to_contain_text("768 MiB of 1 GiB")
+        assert tile.locator("progress").evaluate("(bar) => bar.position") == 0.75
+
+
+def test_a_double_click_opens_each_node_and_one_click_beside_the_panel_closes_it(watch):
+    page = watch.page
+    for node in watch.cluster.nodes:
+        watch.node(node).dblclick()
+        expect(page.locator("#settings tr", has_text="RELAY_NODE_ID")).to_contain_text(node.name)
+        expect(page.locator("#details")).to_be_visible()
+        page.mouse.click(5, 5)
+        expect(page.locator("#details")).to_be_hidden()
+
+
 def test_the_page_fits_a_phone_in_both_themes(watch):
     page, backgrounds = watch.page, set()
     page.set_viewport_size({"width": 360, "height": 740})
@@ -133,6 +150,20 @@ def test_a_problem_is_listed_with_advice_until_it_ends(watch):
     expect(problem).to_have_count(0)
 
 
+@pytest.mark.parametrize("width", [390, 320])
+def test_the_title_of_a_problem_stays_on_one_line_beside_a_generated_id(watch, width):
+    name = "a-host-with-a-long-name-0123456789abcdef"
+
+    def lose(cluster: dict[str, Any]) -> None:
+        texts = {"subject": name, "detail": f"node {name} has died", "advice": "Start it again."}
+        cluster["problems"]["problems"] = [{"kind": "node_lost", "since_ms": cluster["at_ms"], "node_ids": [], **texts}]
+
+    watch.page.set_viewport_size({"width": width, "height": 740})
+    with edited(watch.page, lose):
+        expect(watch.page.locator("#problems .where")).to_have_text(name)
+        assert watch.page.locator("#problems summary h3").evaluate(IS_WHOLE)
+
+
 def test_a_broken_link_to_the_other_region_is_shown(watch):
     watch.cluster.processes[watch.cluster.remote].kill()
     expect(watch.page.locator("#federated .state")).to_have_text("down")
@@ -146,13 +177,15 @@ def test_a_broken_link_to_the_other_region_is_shown(watch):
 
 def test_the_problems_of_the_other_region_have_plain_names(watch):
     def sicken(cluster: dict[str, Any]) -> None:
-        cluster["federated"][0]["problems"] = [{"kind": "disk_full", "detail": "the disk of us-1 is full"}]
+        drain = {"kind": "node_lost", "detail": "node us-2 was drained", "drained": True}
+        cluster["federated"][0]["problems"] = [{"kind": "disk_full", "detail": "the disk of us-1 is full"}, drain]
 
     with edited(watch.page, sicken):
         problem = watch.page.locator("#federated [data-kind=problem]")
         expect(problem.locator("summary")).to_have_text("Disk full")
         problem.locator("summary").click()
         expect(problem.get_by_text("the disk of us-1 is full")).to_be_visible()
+        expect(watch.page.locator("#federated [data-kind=drain] summary")).to_have_text("Node drained")
 
 
 def test_the_page_says_that_its_node_is_away_and_comes_back(watch):

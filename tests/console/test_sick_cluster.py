@@ -7,19 +7,11 @@ import pytest
 from playwright.sync_api import Locator, Page, expect
 
 from tests.console.sick_cluster import running_sick_cluster
-from tests.console.watch import PHONE, SIZE, edited
+from tests.console.watch import IS_WHOLE, PHONE, SIZE, edited
 from tests.harness.until import until
 
 LAPTOP = {"width": 1280, "height": 720}
 NO_VALUE = "\N{EN DASH}"
-
-# Whether a text is on one line, and within its box.
-IS_WHOLE = """(name) => {
-    const range = document.createRange();
-    range.selectNodeContents(name);
-    const [text, box] = [range.getBoundingClientRect(), name.parentElement.getBoundingClientRect()];
-    return range.getClientRects().length === 1 && text.right <= box.right;
-}"""
 
 
 @pytest.fixture(scope="module")

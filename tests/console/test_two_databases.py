@@ -61,6 +61,19 @@ def test_the_total_counts_each_database_once(watch):
     expect(_total(watch)).to_have_text(re.compile(f"{SIZE} of 3 GiB"))
 
 
+def test_a_database_whose_nodes_were_drained_is_no_crash(watch):
+    page, users = watch.page, watch.cluster.nodes[1::2]
+    for node in users:
+        watch.cluster.processes[node].stop()
+    expect(page.locator("#problems h3")).to_have_text("Node drained")
+    expect(page.locator("#problems")).to_contain_text("was drained, and its blobs wait until a node returns")
+    expect(page.locator("[data-tone=bad]")).to_have_count(0)
+    for node in users:
+        watch.cluster.start(node)
+    expect(page.locator("#problems-title")).to_have_text("No problems")
+    expect(page.locator(".node .state")).to_have_text(["serving"] * 4)
+
+
 def test_the_outage_of_one_database_is_shown_at_its_nodes_only(watch):
     page = watch.page
     watch.cluster.databases[1].stop()

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
+from urllib.request import ProxyHandler, build_opener
 
 from playwright.sync_api import Locator, Page, Route, expect
 
@@ -12,6 +13,23 @@ from tests.harness.process import Process
 
 PHONE = {"width": 360, "height": 740}
 SIZE = r"[\d.]+ [KMGT]iB"
+
+# Any valid public key will do, so this is the base point of Ed25519.
+RECIPIENT = "58" + "66" * 31
+
+# Whether a text is on one line, and within its box.
+IS_WHOLE = """(name) => {
+    const range = document.createRange();
+    range.selectNodeContents(name);
+    const [text, box] = [range.getBoundingClientRect(), name.parentElement.getBoundingClientRect()];
+    return range.getClientRects().length === 1 && text.right <= box.right;
+}"""
+
+
+def post(node: Node, body: bytes) -> None:
+    """Stores a blob. Its sender has no key, and so is known by its address."""
+    url = f"http://{node.addresses['LISTEN']}/v1/mailboxes/{RECIPIENT}"
+    build_opener(ProxyHandler({})).open(url, body, timeout=30).close()
 
 
 @contextmanager
@@ -50,6 +68,9 @@ class Watch:
     def all_serve(self) -> None:
         expect(self.page.locator(".node .state")).to_have_text(["serving"] * 3)
         expect(self.page.locator("#link-summary")).to_have_text("3 links up")
+
+    def admin(self, node: Node, *arguments: str) -> None:
+        self.cluster.run("admin", "--addr", node.addresses["ADMIN"], *arguments).finish(60)
 
     def send_blobs(self, node: Node) -> Process:
         light = ["--clients", "1", "--mailboxes", "1000", "--in-flight", "1", "--seconds", "300"]

@@ -4,12 +4,15 @@
 //! |---|---|
 //! | `server`, `guard` | serves the page and its data; refuses requests of other sites |
 //! | `poller` | calls the node while a page is open, once for all pages |
-//! | `node` | the calls, all of which only read |
+//! | `node`, `drain_watch` | the calls, all of which only read; tells whether the node has stopped for a drain |
+//! | `doubt` | holds back readings that make healthy nodes look bad for a moment |
 //! | `roster`, `databases` | the nodes, federated clusters and databases of the map |
 //! | `history`, `series` | the points of the plots; the metrics that the console reads |
 //! | `page/` | the page: plain modules, which are compiled into the binary as they are |
 
 mod databases;
+mod doubt;
+mod drain_watch;
 mod guard;
 mod history;
 mod node;

@@ -8,6 +8,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, Notify, watch};
 
+use super::doubt::Doubt;
 use super::history::History;
 use super::node::{AdminPort, Failure, Reading, Refusal};
 use super::roster::Roster;
@@ -33,6 +34,8 @@ struct Overview {
     /// Why that call failed, if it did.
     away: Option<String>,
     refusal: Option<Refusal>,
+    /// Whether the node has stopped at the end of a drain, and has not answered since.
+    drained: bool,
     /// When the node last answered; zero if it never has.
     read_ms: u64,
     cluster_id: String,
@@ -41,14 +44,36 @@ struct Overview {
     roster: Roster,
     #[serde(skip)]
     history: History,
+    #[serde(skip)]
+    doubt: Doubt,
 }
 
 impl Overview {
-    fn update(&mut self, now: Millis, reading: Result<Reading, Failure>) {
+    /// Takes the outcome of a reading. Returns whether pages are to get it.
+    fn update(&mut self, now: Millis, outcome: Result<Reading, Failure>) -> bool {
+        match outcome {
+            Ok(reading) if self.doubt.holds_back(now, &reading, self.roster.healthy()) => return false,
+            Ok(reading) => self.take_reading(now, reading),
+            Err(failure) => self.take_failure(failure),
+        }
         self.at_ms = now.0;
-        self.away = reading.as_ref().err().map(|failure| failure.reason.clone());
-        self.refusal = reading.as_ref().err().and_then(|failure| failure.refusal);
-        let Ok(reading) = reading else { return };
+        true
+    }
+
+    fn take_failure(&mut self, Failure { reason, refusal, has_drained }: Failure) {
+        self.doubt.interrupt();
+        self.away = Some(reason);
+        self.refusal = refusal;
+        self.drained = refusal.is_none() && (self.drained || has_drained);
+        if has_drained {
+            self.roster.called_node_has_left();
+        }
+    }
+
+    fn take_reading(&mut self, now: Millis, reading: Reading) {
+        self.away = None;
+        self.refusal = None;
+        self.drained = false;
         if reading.cluster_id != self.cluster_id {
             // A forwarded port may lead to another cluster now.
             (self.roster, self.history) = Default::default();
@@ -86,7 +111,7 @@ impl Poller {
             let begun = tokio::time::Instant::now();
             let reading = self.port.read().await;
             let is_large = reading.as_ref().is_ok_and(|reading| reading.members.members.len() > FEW_NODES);
-            self.overview.send_modify(|overview| overview.update(time::now(), reading));
+            self.overview.send_if_modified(|overview| overview.update(time::now(), reading));
             tokio::time::sleep_until(begun + if is_large { 2 * INTERVAL } else { INTERVAL }).await;
         }
     }

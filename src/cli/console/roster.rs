@@ -2,6 +2,7 @@
 //! operator dismisses them.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::Serialize;
 
@@ -16,6 +17,9 @@ use waystation_observe::problems::Kind;
 /// Most vanished nodes that are shown. Nodes without a volume get a new id at each start.
 const MAX_ABSENT: usize = 100;
 
+/// Time for all nodes to link to a federated cluster once one has. Each tries again within five seconds.
+const RELINKING: Duration = Duration::from_secs(15);
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum State {
@@ -27,7 +31,7 @@ enum State {
     Silent,
     /// The node has drained and stopped.
     Left,
-    /// The node has vanished otherwise, or the cluster misses it.
+    /// The node has vanished otherwise.
     Down,
 }
 
@@ -73,6 +77,11 @@ struct Federated {
     /// The nodes that are known to call it, and those of them whose link is up.
     links: usize,
     links_up: usize,
+    /// The nodes that have no link to it, although others have had one for a while.
+    cut_off: Vec<String>,
+    /// Since when any link has been up.
+    #[serde(skip)]
+    linked_since: Option<Millis>,
 }
 
 #[derive(Debug, Default, Serialize)]
@@ -96,12 +105,15 @@ impl Roster {
         let most = nodes.len() + MAX_ABSENT;
         let problems = reading.problems.problems.iter();
         let lost = problems.filter(|problem| problem.kind == Kind::NodeLost.name());
-        let lost = lost.map(|problem| absent_node(problem.subject.clone(), State::Down, Millis(problem.since_ms)));
+        let lost = lost.map(|problem| {
+            let state = if problem.drained { State::Left } else { State::Down };
+            absent_node(problem.subject.clone(), state, Millis(problem.since_ms))
+        });
         let of_databases = self.databases.iter().flat_map(|database| database.given_up(dismissed_nodes));
         let dismissed: Vec<_> = dismissed_nodes.iter().chain(of_databases).collect();
         let is_remembered = |node: &Node| now.since(node.last_live) < SPAN && !dismissed.contains(&&node.id);
         let vanished = self.nodes.drain(..).filter(is_remembered).map(|node| {
-            let has_left = drained_nodes.contains(&node.id) || matches!(node.state, State::Draining | State::Left);
+            let has_left = drained_nodes.contains(&node.id) || node.state == State::Left;
             absent_node(node.id, if has_left { State::Left } else { State::Down }, node.last_live)
         });
         for node in lost.chain(vanished) {
@@ -114,7 +126,22 @@ impl Roster {
         self.nodes = nodes.into_values().collect();
         let is_region = |cluster: &&Peer| !matches!(cluster.state(), PeerState::Standby | PeerState::Self_);
         let regions = reading.federated.iter().filter(is_region);
-        self.federated = regions.map(|cluster| federated(cluster, &reading.metrics.nodes)).collect();
+        let before = std::mem::take(&mut self.federated);
+        self.federated = regions.map(|cluster| federated(cluster, &reading.metrics.nodes, &before, now)).collect();
+    }
+
+    /// Notes that the node which the console calls has drained and stopped.
+    pub fn called_node_has_left(&mut self) {
+        if let Some(node) = self.nodes.iter_mut().find(|node| node.is_self) {
+            let region = std::mem::take(&mut node.region);
+            *node = Node { is_self: true, region, ..absent_node(node.id.clone(), State::Left, node.last_live) };
+        }
+    }
+
+    /// The ids of the nodes that serve, and have all their links.
+    pub fn healthy(&self) -> impl Iterator<Item = &str> {
+        let healthy = self.nodes.iter().filter(|node| node.state == State::Serving && node.unlinked.is_empty());
+        healthy.map(|node| node.id.as_str())
     }
 
     /// Whether a live node has this id.
@@ -126,7 +153,8 @@ impl Roster {
 fn live_node(member: &Member, reading: &Reading, now: Millis) -> Node {
     let metrics = reading.metrics.nodes.iter().find(|metrics| metrics.node_id == member.node_id);
     let vitals = metrics.and_then(|metrics| metrics.vitals.clone());
-    let state = match (member.draining, reading.metrics.silent_nodes.contains(&member.node_id)) {
+    let is_draining = member.draining || vitals.as_ref().is_some_and(|vitals| vitals.draining);
+    let state = match (is_draining, reading.metrics.silent_nodes.contains(&member.node_id)) {
         (true, _) => State::Draining,
         (false, true) => State::Silent,
         (false, false) if vitals.as_ref().is_some_and(|vitals| !vitals.ready) => State::Unready,
@@ -170,11 +198,22 @@ fn cores((before, now): (&Vitals, &Vitals)) -> Option<f64> {
     (used >= 0.0 && passed > 0.0).then(|| used / passed)
 }
 
-fn federated(cluster: &Peer, nodes: &[NodeMetrics]) -> Federated {
-    let values = nodes.iter().flat_map(|node| &node.values);
-    let links = values.filter(|(series, _)| label_of(series, FEDERATION_UP) == Some(&cluster.url));
-    let links_up = links.clone().filter(|(_, up)| **up > 0.0).count();
-    Federated { cluster: cluster.clone(), links: links.count(), links_up }
+fn federated(cluster: &Peer, nodes: &[NodeMetrics], before: &[Federated], now: Millis) -> Federated {
+    let link = |node: &NodeMetrics| {
+        let (_, up) = node.values.iter().find(|(series, _)| label_of(series, FEDERATION_UP) == Some(&cluster.url))?;
+        Some((node.node_id.clone(), *up > 0.0))
+    };
+    let (up, down): (Vec<_>, Vec<_>) = nodes.iter().filter_map(link).partition(|(_, is_up)| *is_up);
+    let before = before.iter().find(|known| known.cluster.url == cluster.url);
+    let linked_since = (!up.is_empty()).then(|| before.and_then(|known| known.linked_since).unwrap_or(now));
+    let has_settled = linked_since.is_some_and(|since| now.since(since) >= RELINKING);
+    Federated {
+        cluster: cluster.clone(),
+        links: up.len() + down.len(),
+        links_up: up.len(),
+        cut_off: down.into_iter().filter(|_| has_settled).map(|(node, _)| node).collect(),
+        linked_since,
+    }
 }
 
 #[cfg(test)]
@@ -197,8 +236,11 @@ mod tests {
     #[test]
     fn a_vanished_node_is_shown_for_a_while_and_a_lost_one_as_long_as_it_is_missed() {
         let mut roster = Roster::default();
-        roster.update(Millis(0), &reading(&[("a", false), ("b", true), ("c", false), ("d", false)], &[]));
-        roster.update(Millis(1000), &reading(&[("a", false)], &["d"]));
+        // Both drain, and one is killed meanwhile.
+        roster.update(Millis(0), &reading(&[("a", false), ("b", true), ("c", true), ("d", false)], &[]));
+        let mut next = reading(&[("a", false)], &["d"]);
+        next.members.drained_nodes.push("b".to_owned());
+        roster.update(Millis(1000), &next);
         assert_eq!(
             states(&roster),
             [("a", State::Serving), ("b", State::Left), ("c", State::Down), ("d", State::Down)]
@@ -206,6 +248,20 @@ mod tests {
         assert_eq!(["a", "b", "z"].map(|id| roster.is_live(id)), [true, false, false]);
         roster.update(Millis(0).plus(SPAN), &reading(&[("a", false)], &["d"]));
         assert_eq!(states(&roster), [("a", State::Serving), ("d", State::Down)]);
+    }
+
+    #[test]
+    fn a_node_is_cut_off_from_a_region_once_others_have_had_their_links_for_a_while() {
+        let region = Peer { url: "https://us".to_owned(), ..Peer::default() };
+        let node = |id: &str, up| NodeMetrics {
+            node_id: id.to_owned(),
+            values: [(format!("{FEDERATION_UP}{{peer=\"https://us\"}}"), up)].into(),
+            ..NodeMetrics::default()
+        };
+        let nodes = [node("a", 1.0), node("b", 0.0)];
+        let first = federated(&region, &nodes, &[], Millis(0));
+        assert_eq!((first.links_up, first.links, first.cut_off.len()), (1, 2, 0));
+        assert_eq!(federated(&region, &nodes, &[first], Millis(0).plus(RELINKING)).cut_off, ["b"]);
     }
 
     #[test]

@@ -38,19 +38,30 @@
  * @property {number} bytes_max
  * @property {string} last_error
  * @property {number} links
- * @property {{kind: string, detail: string}[]} problems
+ * @property {{kind: string, detail: string, drained: boolean}[]} problems
  * @property {number} problems_left_out
  * @property {string[]} warnings
  * @property {number} links_up
+ * @property {string[]} cut_off
  */
 
-/** @typedef {{kind: string, subject: string, detail: string, advice: string, since_ms: number, node_ids: string[]}} Problem */
+/**
+ * @typedef {object} Problem
+ * @property {string} kind
+ * @property {string} subject
+ * @property {string} detail
+ * @property {string} advice
+ * @property {number} since_ms
+ * @property {string[]} node_ids
+ * @property {boolean} [drained]
+ */
 
 /**
  * @typedef {object} Cluster
  * @property {number} at_ms
  * @property {string | null} away
  * @property {"no_token" | "token" | "role" | null} refusal
+ * @property {boolean} drained
  * @property {number} read_ms
  * @property {string} cluster_id
  * @property {{problems: Problem[], left_out: number}} problems

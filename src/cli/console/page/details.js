@@ -30,9 +30,12 @@ addEventListener("popstate", () => {
   isLeaving = false;
   followHistory();
 });
-byId("close").addEventListener("click", leave);
-// The dialog's children cover it, so a click on the dialog itself is one on its backdrop.
-dialog.addEventListener("click", (event) => event.target === dialog && leave());
+dialog.addEventListener("click", ({ target, detail: clicks }) => {
+  // The dialog's children cover it, so a click on the dialog itself is one on its backdrop.
+  const closes = target === dialog || target === byId("close");
+  // The second half of a double click on a node lands on the dialog that the first has opened.
+  if (closes && clicks < 2) leave();
+});
 dialog.addEventListener("cancel", (event) => {
   event.preventDefault();
   leave();
@@ -141,7 +144,8 @@ function showDescription({ sessions, mailboxes, senders, config }) {
     "Largest mailboxes",
     [
       mailboxes?.counted_ms &&
-        `The store had ${mailboxes.counted.toLocaleString("en")} at ${format.time(mailboxes.counted_ms)}.`,
+        `The store had ${format.counted(mailboxes.counted, "mailbox", "mailboxes")} at ` +
+          `${format.time(mailboxes.counted_ms)}.`,
       mailboxes?.attachments?.count &&
         `In addition, ${format.counted(mailboxes.attachments.count, "attachment")} took ` +
           `${format.bytes(mailboxes.attachments.bytes)}.`,
@@ -152,7 +156,7 @@ function showDescription({ sessions, mailboxes, senders, config }) {
       .join(" "),
     ["Hash", "Blobs", "Size", "Sessions"],
     mailboxes?.mailboxes.map(({ hash, blobs, bytes, sessions }) => [
-      html("code", { class: "hash" }, hash),
+      copyable(hash),
       blobs.toLocaleString("en"),
       format.bytes(bytes),
       `${sessions}`,
@@ -187,11 +191,30 @@ function showDescription({ sessions, mailboxes, senders, config }) {
 function senderRows(single, addresses) {
   const others = single.filter(({ hash }) => addresses.every((address) => address.hash !== hash));
   return [...others, ...addresses].map(({ hash, kind, stored_bytes, sent_bytes, blocked, senders }) => [
-    html("code", { class: "hash" }, hash),
-    [kind, senders && format.counted(senders, "sender"), blocked && "blocked"].filter(Boolean).join(", "),
+    copyable(hash),
+    // A node learns the kind of a sender from its next blob, so it knows none after a restart.
+    [kind || format.UNKNOWN, senders && format.counted(senders, "sender"), blocked && "blocked"]
+      .filter(Boolean)
+      .join(", "),
     format.bytes(stored_bytes),
     format.bytes(sent_bytes),
   ]);
+}
+
+/**
+ * Returns a hash with a button that copies it. The next refresh resets the button's text.
+ * @param {string} hash
+ */
+function copyable(hash) {
+  const code = html("code", { class: "hash" }, hash);
+  const button = html("button", { type: "button", class: "copy", "aria-live": "polite" }, "Copy");
+  button.addEventListener("click", async () => {
+    // If the browser denies access to the clipboard, the reader can still copy the selection.
+    getSelection()?.selectAllChildren(code);
+    const copying = navigator.clipboard.writeText(hash);
+    show(button, await copying.then(() => "Copied").catch(() => "Selected"));
+  });
+  return html("span", { class: "copyable", "data-key": hash }, code, button);
 }
 
 /** @param {Session} session */

@@ -54,9 +54,9 @@ export function show(parent, ...children) {
   spare.forEach((old) => old.remove());
   wanted.forEach((child, index) => {
     if (parent.childNodes[index] === child) return;
-    // Moving a node ends a selection in it, so its neighbours move instead.
-    const isSelected = child.parentNode === parent && getSelection()?.containsNode(child, true);
-    if (!isSelected) parent.insertBefore(child, parent.childNodes[index] ?? null);
+    // Moving a node ends a selection or the focus in it, so its neighbours move instead.
+    const isInUse = getSelection()?.containsNode(child, true) || child.contains(document.activeElement);
+    if (child.parentNode !== parent || !isInUse) parent.insertBefore(child, parent.childNodes[index] ?? null);
     while (parent.childNodes[index] !== child) parent.append(parent.childNodes[index]);
   });
 }

@@ -2,7 +2,7 @@
 
 import { entry, html } from "./dom.js";
 import * as format from "./format.js";
-import { words } from "./health.js";
+import { titleOf } from "./health.js";
 
 /** @import { Federated } from "./api.js" */
 
@@ -43,10 +43,8 @@ export function federatedBox({
       cluster_id !== "" && html("p", { class: "note" }, cluster_id),
       html("p", { class: "note" }, state === "down" ? url : public_url || url),
       facts,
-      remarks(
-        "problem",
-        problems.map(({ kind, detail }) => [words(kind), detail]),
-      ),
+      remarks("problem", problems.filter(({ drained }) => !drained).map(labelled)),
+      remarks("drain", problems.filter(({ drained }) => drained).map(labelled)),
       problems_left_out > 0 && html("p", { class: "note" }, `and ${format.counted(problems_left_out, "more problem")}`),
       remarks(
         "warning",
@@ -55,6 +53,11 @@ export function federatedBox({
       state === "down" && html("p", { class: "note" }, last_error),
     ),
   );
+}
+
+/** @param {Federated["problems"][number]} problem */
+function labelled(problem) {
+  return [titleOf(problem), problem.detail];
 }
 
 /**

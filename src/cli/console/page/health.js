@@ -82,29 +82,38 @@ export function troublesOf({ problems: list, nodes, federated }) {
  * @returns {Trouble}
  */
 function trouble(problem, federated) {
-  const { kind, subject, node_ids } = problem;
-  const others = kind === "link_down" ? [subject] : [];
-  const nodes = ABOUT_SUBJECT.includes(kind) ? [subject] : [...node_ids, ...others];
+  const { kind, subject, drained } = problem;
   return {
     ...problem,
-    title: kind === "service_failing" && subject ? `Failing: ${subject}` : words(kind),
-    tone: WARNINGS.includes(kind) ? "warn" : "bad",
-    concerns: isBetweenRegions(problem, federated) ? [] : nodes,
+    title: kind === "service_failing" && subject ? `Failing: ${subject}` : titleOf(problem),
+    tone: drained || WARNINGS.includes(kind) ? "warn" : "bad",
+    concerns: concernsOf(problem, federated),
   };
 }
 
 /**
- * Whether a problem says nothing about the nodes that report it. A broken link does if other nodes have theirs.
+ * Returns the nodes that have a problem. One between regions says nothing about the nodes that report it, except for a
+ * broken link that other nodes have.
  * @param {Problem} problem
  * @param {Federated[]} federated
  */
-function isBetweenRegions({ kind, subject }, federated) {
-  if (kind === "federation_down") return !federated.some(({ url, links_up }) => url === subject && links_up > 0);
-  return kind.startsWith("federation_") && WARNINGS.includes(kind);
+function concernsOf({ kind, subject, node_ids }, federated) {
+  if (ABOUT_SUBJECT.includes(kind)) return [subject];
+  if (kind === "link_down") return [...node_ids, subject];
+  if (kind === "federation_down") {
+    const cutOff = federated.find(({ url }) => url === subject)?.cut_off ?? [];
+    return node_ids.filter((id) => cutOff.includes(id));
+  }
+  return kind.startsWith("federation_") && WARNINGS.includes(kind) ? [] : node_ids;
+}
+
+/** @param {{kind: string, drained?: boolean}} problem */
+export function titleOf({ kind, drained }) {
+  return drained ? "Node drained" : words(kind);
 }
 
 /** @param {string} kind The name of a problem. */
-export function words(kind) {
+function words(kind) {
   return kind.charAt(0).toUpperCase() + kind.slice(1).replaceAll("_", " ");
 }
 

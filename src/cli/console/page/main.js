@@ -11,8 +11,12 @@ import { rowsOf, showProblems } from "./problems.js";
 
 /** @import { Cluster, Point } from "./api.js" */
 /** @import { Trouble } from "./health.js" */
+/** @typedef {{what: string, next?: string, why: string, tone?: "warn"}} Outage */
 
 const RETRY_MS = 1000;
+
+/** The page stops calling itself live when a reading takes longer. Readings come every second or two. */
+const OVERDUE_MS = 4000;
 
 const REFUSALS = {
   no_token: "The node asks for a token.",
@@ -35,7 +39,8 @@ function showTotals({ nodes, databases, federated }, troubles) {
   const known = stores.filter((store) => store.stored_bytes !== null);
   // A node that sends no metrics is taken to use a database if all others do, unless the cluster misses its store.
   const hasOwnStores = stores.length > databases.length;
-  const lacksStore = hasOwnStores ? usages.length < expected.length : troubles.some(({ kind }) => kind === "node_lost");
+  const isStoreMissed = troubles.some(({ kind }) => kind === "node_lost");
+  const lacksStore = isStoreMissed || (hasOwnStores && usages.length < expected.length);
   const isWhole = known.length === stores.length && !lacksStore;
   const quota = `of ${format.bytes(sum(known.map((store) => store.max_stored_bytes ?? 0)))}`;
   const stored = [format.bytes(sum(known.map((store) => store.stored_bytes ?? 0))), note(isWhole ? quota : "or more")];
@@ -72,11 +77,17 @@ function showCluster(cluster, points) {
 }
 
 /**
- * Tells a node that is away from one that the console may have been given wrong options for.
+ * Tells a node that was drained or is away from one that the console may have been given wrong options for.
  * @param {Cluster} cluster
+ * @returns {Outage | null}
  */
-function outageOf({ away: why, refusal, read_ms }) {
+function outageOf({ away: why, refusal, drained, read_ms, nodes }) {
   if (why === null) return null;
+  const called = nodes.find((node) => node.is_self);
+  if (drained && called) {
+    const advice = "To see the cluster meanwhile, start the console with the --addr of another node.";
+    return { what: `Node ${called.id} was drained.`, why: advice, tone: "warn" };
+  }
   if (refusal) return { what: REFUSALS[refusal], next: "Give the console credentials that the node accepts.", why };
   if (read_ms === 0) return { what: "The console cannot connect to the node.", next: "It keeps trying.", why };
   return { what: "The node is away.", why };
@@ -84,13 +95,15 @@ function outageOf({ away: why, refusal, read_ms }) {
 
 /**
  * Says why the page is not current, or that it is.
- * @param {{what: string, next?: string, why: string} | null} outage
+ * @param {Outage | null} outage
  * @param {number} readMs When the node last answered; zero if it never has.
  */
 function showStatus(outage, readMs) {
   document.body.classList.toggle("stale", outage !== null);
   show(byId("status"), outage ? (outage.next ? "Not connected" : "Reconnecting") : "Live");
-  byId("status").dataset.tone = outage ? "bad" : "none";
+  const tone = outage ? (outage.tone ?? "bad") : "none";
+  byId("status").dataset.tone = tone;
+  byId("away").dataset.tone = tone;
   byId("away").hidden = !outage;
   if (!outage) return;
   const shown = readMs > 0 ? ` Until then you see the state of ${format.time(readMs)}.` : "";
@@ -101,13 +114,23 @@ function showStatus(outage, readMs) {
   );
 }
 
+/** Says that a reading is late, unless the page already says why it is not current. */
+function showOverdue() {
+  if (!byId("away").hidden) return;
+  document.body.classList.add("stale");
+  show(byId("status"), "Waiting");
+  byId("status").dataset.tone = "warn";
+}
+
 async function follow() {
   /** @type {Point[]} */
   let points = [];
   /** @type {Cluster | undefined} */
   let last;
   for (;;) {
+    const overdue = setTimeout(showOverdue, OVERDUE_MS);
     const reading = await nextReading(points.at(-1)?.at_ms ?? 0).catch(() => null);
+    clearTimeout(overdue);
     if (!reading) {
       showStatus({ what: "The console is away.", why: "Start waystation console again." }, last?.read_ms ?? 0);
       await pause(RETRY_MS);

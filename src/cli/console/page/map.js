@@ -9,7 +9,7 @@ import * as format from "./format.js";
 import { healthOf, troublesAt } from "./health.js";
 import { problemTags } from "./problems.js";
 
-/** @import { Cluster, ClusterNode, Database } from "./api.js" */
+/** @import { Cluster, ClusterNode, Database, Store } from "./api.js" */
 /** @import { Trouble } from "./health.js" */
 /** @typedef {{from: string, to: string, state: "up" | "down" | "absent"}} Link */
 
@@ -52,7 +52,7 @@ export function showMap(cluster, troubles, select) {
     (button, node) => fill(button, node, troublesAt(node.id, troubles)),
   );
   if (!list.querySelector("[tabindex='0']")) list.firstElementChild?.setAttribute("tabindex", "0");
-  const regions = [...new Set(nodes.filter(isLive).map((node) => node.region))];
+  const regions = [...new Set(nodes.flatMap((node) => node.region || []))];
   show(byId("regions"), html("span", {}, regions.length > 1 ? "Regions " : "Region "), format.some(regions));
   showLinkSummary();
   show(byId("databases"), ...databases.map((database) => databaseBox(database, troubles, databases.length > 1)));
@@ -80,7 +80,10 @@ function inOrder(all) {
  */
 function link(one, other) {
   const isDown = one.unlinked.includes(other.id) || other.unlinked.includes(one.id);
-  return { from: one.id, to: other.id, state: isLive(one) && isLive(other) ? (isDown ? "down" : "up") : "absent" };
+  // A node closes its links at the end of a drain.
+  const isClosed = isDown && [one, other].some(({ state }) => state === "draining");
+  const isAbsent = isClosed || !isLive(one) || !isLive(other);
+  return { from: one.id, to: other.id, state: isAbsent ? "absent" : isDown ? "down" : "up" };
 }
 
 function buttons() {
@@ -115,10 +118,10 @@ function fill(button, { id, state, usage }, own) {
   const { word, tone } = healthOf(state, own);
   Object.assign(button.dataset, { state, tone });
   const broken = links.filter((link) => link.state === "down" && (link.from === id || link.to === id)).length;
-  const bytes = usage?.store?.stored_bytes;
+  const store = usage?.store;
   const held = [
     ...(usage ? [format.counted(usage.clients, "client")] : []),
-    ...(bytes === undefined ? [] : [bytes === null ? `bytes ${format.UNKNOWN}` : format.bytes(bytes)]),
+    ...(store ? [store.stored_bytes === null ? `bytes ${format.UNKNOWN}` : format.stored(store)] : []),
   ];
   const down = broken > 0 ? [`${format.counted(broken, "link")} down`] : [];
   button.ariaLabel = [id, word, ...new Set(own.map(({ title }) => title)), ...held, ...down].join(", ");
@@ -129,7 +132,16 @@ function fill(button, { id, state, usage }, own) {
     problemTags(own),
     ...down.map((text) => html("span", { class: "broken" }, text)),
     usage !== null && html("span", { class: "usage" }, ...held.map((text) => html("span", {}, text))),
+    store ? fillBar(store) : false,
   );
+}
+
+/**
+ * Returns a bar for how full a store is, if that is known.
+ * @param {Store} store
+ */
+function fillBar({ stored_bytes: used, max_stored_bytes: most }) {
+  return used !== null && most !== null && html("progress", { value: `${used}`, max: `${most}`, "aria-hidden": "true" });
 }
 
 function showLinkSummary() {
