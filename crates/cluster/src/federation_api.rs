@@ -230,6 +230,16 @@ impl FederationApi {
         }
     }
 
+    /// Sends a request to a federated cluster. Until the time-out it retries while the cluster is overloaded, and waits
+    /// for a link that has just ended.
+    ///
+    /// # Errors
+    /// [`AskError`] if it does not answer in time.
+    pub async fn ask(&self, cluster: &ClusterName, body: &Body) -> Result<reply::Body, AskError> {
+        let client = self.client.get().ok_or(LinkRefused::Gone)?;
+        ask_until(&*client, cluster, body, Instant::now() + CLUSTER_TIMEOUT).await
+    }
+
     /// The clusters whose link is up, or was until a moment ago.
     #[must_use]
     pub fn reachable_clusters(&self) -> BTreeSet<ClusterName> {

@@ -75,7 +75,7 @@ pub struct Socket {
 enum Phase {
     /// Both sides send messages.
     Open,
-    /// The relay has sent its close and waits for the client's; messages of the client are ignored.
+    /// The relay has sent its close and waits for the client's; messages of the client count as late.
     Closing,
     /// Both sides have sent their close. The rest of the queue is written, then the connection ends.
     Flushing,
@@ -309,6 +309,12 @@ impl Socket {
 
     /// Processes one message. Returns false if no further message may be read for now.
     fn handle_message(&mut self, message: Message, now: Instant) -> Result<bool, Ended> {
+        if self.phase == Phase::Closing
+            && let Some(late) = incoming(&message)
+        {
+            let step = self.protocol.on_late_message(late);
+            return Ok(self.apply(step));
+        }
         if self.phase != Phase::Open || message.is_close() {
             return Ok(true);
         }

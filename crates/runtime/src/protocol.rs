@@ -86,6 +86,12 @@ pub trait Protocol: Send {
         self.on_message(message)
     }
 
+    /// Handles a message that has crossed the relay's close on the way. Replies no longer reach the client.
+    fn on_late_message(&mut self, message: Incoming<'_>) -> Step {
+        let _ = message;
+        Step::Continue
+    }
+
     /// Called about once a second unless the protocol rests, so that it can check its time-outs.
     fn on_tick(&mut self) -> Step {
         Step::Continue

@@ -258,6 +258,12 @@ impl Protocol for Guarded {
         }
     }
 
+    fn on_late_message(&mut self, message: Incoming<'_>) -> Step {
+        let Grant { auth, subject, .. } = &*self.grant;
+        let is_admitted = !auth.is_blocked(subject) && self.grant.time_left().is_ok();
+        if is_admitted { self.inner.on_late_message(message) } else { Step::Continue }
+    }
+
     fn on_tick(&mut self) -> Step {
         self.if_admitted(|inner| inner.on_tick())
     }

@@ -110,6 +110,10 @@ impl Protocol for RootProtocol {
         }
     }
 
+    fn on_late_message(&mut self, message: Incoming<'_>) -> Step {
+        if let Self::Chosen(protocol) = self { protocol.on_late_message(message) } else { Step::Continue }
+    }
+
     fn proceed(&mut self, context: &mut Context<'_>) {
         if let Self::Chosen(protocol) = self {
             protocol.proceed(context);

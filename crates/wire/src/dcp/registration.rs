@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::base64::{self, Base64Error};
 use super::fields::Fields;
-use super::time;
+use super::{frame, time};
 use waystation_crypto::ed25519::{PublicKey, SigningKey};
 use waystation_domain::clock::Millis;
 use waystation_domain::ids::VaultId;
@@ -174,6 +174,33 @@ pub fn verify_proof(body: &[u8], vault_id: Option<&str>, now: Millis) -> Result<
     authentication.verify(&vault_id, now).map_err(|_| ProofRequired)
 }
 
+/// Whether an object has a proof of ownership of this vault, however old or early.
+#[must_use]
+pub fn has_proof(fields: &Fields<'_>, vault_id: &str) -> bool {
+    Authentication::of(fields).is_some_and(|proof| {
+        time::parse(&proof.timestamp).is_some_and(|signed_at| proof.verify(vault_id, signed_at).is_ok())
+    })
+}
+
+/// Writes an object without its proof of vault ownership, with which whoever gets it could act as the vault. The other
+/// members keep their order and their text. `timestamp` stays, because it is also the time of a response.
+#[must_use]
+pub fn without_proof(fields: &Fields<'_>) -> String {
+    let mut json = String::from('{');
+    for (name, value) in
+        fields.iter().filter(|(name, _)| !matches!(*name, "signing_public_key" | "nonce" | "signature"))
+    {
+        if json.len() > 1 {
+            json.push(',');
+        }
+        frame::push_string(&mut json, name);
+        json.push(':');
+        json.push_str(value.get());
+    }
+    json.push('}');
+    json
+}
+
 /// The four fields of a signature, and the option that comes with them.
 #[derive(Debug, Clone)]
 struct Authentication<'a> {
@@ -228,6 +255,20 @@ mod tests {
     use proptest::prelude::*;
 
     const NOW: Millis = Millis(1_767_323_045_678);
+
+    #[test]
+    fn a_proof_is_removed_however_its_names_are_written() {
+        let body = br#"{"nonce":"a", "n\u006fnce":"b", "x\"":1.50, "signature":"c", "signing_public_key":"d", "timestamp":"t"}"#;
+        assert_eq!(without_proof(&Fields::parse(body).unwrap()), r#"{"x\"":1.50,"timestamp":"t"}"#);
+    }
+
+    #[test]
+    fn a_signature_for_another_purpose_is_no_proof() {
+        let body = vector().to_string();
+        let fields = Fields::parse(body.as_bytes()).unwrap();
+        assert!(has_proof(&fields, "vault_demo01"));
+        assert!(!has_proof(&fields, "vault_demo02"));
+    }
 
     /// A registration signed by [`key`], with the bytes 0 to 31 as its nonce.
     fn vector() -> Value {
