@@ -6,7 +6,8 @@
 //!    answered. Frames from other nodes are still handled, so a vault that has moved can answer from there. libp2p
 //!    peers with a reservation are sent to other nodes; circuits and TURN allocations go on until they end. If no other
 //!    node of the cluster is in service, vaults stay connected, and may connect, until all of that is over.
-//! 3. Responses that agents may still poll for are handed over to another node.
+//! 3. Vaults that poll, and responses that agents may still poll for, are handed over to other nodes. Requests go back
+//!    to the nodes and clusters from which they came.
 //! 4. At the drain time-out, agents that still wait get an error, and everything is closed.
 //!
 //! With `evacuate`, the node also [hands over](super::evacuation) all that it keeps, from step 1 until its sockets are
@@ -126,13 +127,13 @@ impl DrainTask {
         self.closing.cancel();
         // The last requests may still have to reach other nodes.
         http_ended(&self.edge, LAST_REQUESTS_TIMEOUT).await;
-        self.vault.hand_over();
-        self.vault.abandon();
         self.vault.release_vaults();
-        tokio::join!(self.vault.flush_links(LAST_FRAMES_TIMEOUT), self.mailbox.flush_pushes());
+        tokio::join!(self.vault.hand_over_polls(LAST_FRAMES_TIMEOUT), self.mailbox.flush_pushes());
+        // Other clusters recall their requests first, which this node may have to fetch from other nodes.
         if let Some(federation) = &self.federation {
             federation.drain(LAST_FRAMES_TIMEOUT).await;
         }
+        self.vault.leave(LAST_FRAMES_TIMEOUT).await;
         self.report_last_load().await;
         self.cluster.links.drain();
         self.membership.shutdown().await;

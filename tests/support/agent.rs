@@ -89,3 +89,10 @@ impl DerefMut for TestAgent {
         &mut self.socket
     }
 }
+
+/// The envelope of a request to sign, which must not reach its vault twice.
+pub fn to_sign(vault: &str, id: &str) -> Value {
+    let mut request = envelope(vault, id);
+    request["action_type"] = "sign".into();
+    request
+}

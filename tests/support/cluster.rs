@@ -97,7 +97,7 @@ pub async fn live_nodes_are(addresses: impl IntoIterator<Item = SocketAddr>, cou
 /// the others know of it.
 pub async fn others_know(node: &TestNode) {
     // Links keep their order, so a reply means that everything sent before was read.
-    let question = Body::Find(Find::default());
+    let question = Body::Find(Find { vault_id: "no vault".to_owned(), ..Find::default() });
     until_async("the other nodes reply", async || {
         node.node().cluster.ask_all(&question, TIMEOUT).await.iter().all(|(_, reply)| reply.is_ok())
     })

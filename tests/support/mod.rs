@@ -33,6 +33,7 @@ pub mod p2p; // nodes that serve libp2p peers
 pub mod pairing; // agents that pair by an invite
 pub mod pebble; // a certificate authority that speaks ACME
 pub mod peer; // a stock libp2p peer
+pub mod phone; // a vault that polls
 pub mod problems; // the problems that a node lists, and its readiness
 pub mod process; // a node in a process of its own
 pub mod regions; // regions whose links a test breaks
@@ -59,7 +60,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use tokio::net::TcpStream;
 
-pub use agent::{TestAgent, envelope};
+pub use agent::{TestAgent, envelope, to_sign};
 pub use http::{Reply, get, http, post};
 pub use launch::{free_port, take_port};
 pub use mailbox::{TestMailbox, id};

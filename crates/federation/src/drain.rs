@@ -17,7 +17,7 @@ use waystation_cluster::links::LinkRefused;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a caller that was told to reconnect may take to close its link.
-const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How often to check whether all callers have disconnected.
 const CALLERS_CHECK_INTERVAL: Duration = Duration::from_millis(20);

@@ -4,7 +4,7 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use super::proto::{Mail, Vault, frame};
-use waystation_cluster::proto::{Principal, frame::Body, reply};
+use waystation_cluster::proto::{Find, Principal, frame::Body, reply};
 use waystation_domain::ids::StoreId;
 use waystation_store::MAX_KEY_BYTES;
 use waystation_wire::dcp::claim::MAX_CLAIM_BYTES;
@@ -47,6 +47,8 @@ pub fn is_vault_request(body: &Body) -> bool {
         body,
         Body::Locate(_)
             | Body::Deliver(_)
+            | Body::ForwardAnswer(_)
+            | Body::Find(Find { recall: true, .. })
             | Body::VaultRank(_)
             | Body::VaultTombstones(_)
             | Body::PairingClaim(_)
@@ -95,6 +97,7 @@ fn vault_of(body: &Body) -> Option<&str> {
         Body::Accepted(accepted) => Some(&accepted.vault_id),
         Body::Refused(refused) => Some(&refused.vault_id),
         Body::Answer(answer) => Some(&answer.vault_id),
+        Body::ForwardAnswer(answer) => Some(&answer.vault_id),
         Body::Announce(announce) => Some(&announce.principal.as_ref()?.name),
         _ => None,
     }
@@ -110,6 +113,7 @@ pub fn has_short_names(body: &Body) -> bool {
         Body::Locate(locate) => locate.principal.iter().all(is_short),
         Body::OwnersQuery(query) => query.principals.iter().all(is_short),
         Body::Deliver(deliver) => deliver.vault_id.len().max(deliver.request_id.len()) <= MAX_NAME_BYTES,
+        Body::ForwardAnswer(answer) => answer.vault_id.len().max(answer.request_id.len()) <= MAX_NAME_BYTES,
         Body::VaultRank(rank) => rank.vault_id.len().max(rank.key.len()) <= MAX_NAME_BYTES,
         Body::VaultTombstones(list) => list
             .tombstones

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
+use tonic::Streaming;
 
 use super::Inner;
 use super::auth::{Changes, Side};
@@ -14,12 +15,14 @@ use super::cluster::{FederatedCluster, Role};
 use super::connection::ConnectError;
 use super::connection::PINGS_PER_TIMEOUT;
 use super::dial::{CallError, Dialled, dial};
-use super::frames::is_vault_response;
+use super::drain::DISCONNECT_TIMEOUT;
+use super::frames::{is_vault_response, wrap};
 use super::identity::Names;
-use super::proto::{Frame, Ping, frame};
+use super::proto::{Batch, Frame, Ping, frame};
+use super::queue::Queue;
 use super::reassembly::Reassembly;
 use super::side::{SideChannel, Traffic};
-use waystation_cluster::proto::reply;
+use waystation_cluster::proto::{Find, frame::Body, reply};
 use waystation_domain::causes::with_selected_causes;
 use waystation_platform::backoff::Backoff;
 
@@ -179,12 +182,10 @@ async fn call(
     let receiving = async {
         let mut reassembly = Reassembly::new(inner, &queue, tenant, transport.progress.clone());
         while let Some(batch) = answers.message().await? {
+            let mut is_leaving = false;
             for frame in reassembly.frames(batch).await? {
                 match frame.body {
-                    Some(frame::Body::Leaving(_)) => {
-                        cluster.node_leaves();
-                        return Err(CallError::Draining);
-                    }
+                    Some(frame::Body::Leaving(_)) => is_leaving = true,
                     Some(frame::Body::Report(report)) => {
                         inner.store_report(cluster, report);
                         if !inner.is_only_link(cluster) {
@@ -193,6 +194,12 @@ async fn call(
                     }
                     _ => handle_frame(inner, cluster, frame),
                 }
+            }
+            if is_leaving {
+                cluster.node_leaves();
+                cluster.unlink();
+                recall_requests(inner, cluster, &queue, &mut answers, &mut reassembly).await;
+                return Err(CallError::Draining);
             }
         }
         Err(CallError::Closed)
@@ -209,6 +216,34 @@ async fn call(
         () = inner.report_capacity(&queue) => Err(CallError::Closed),
         never = keep_pinging(inner, cluster) => match never {},
         never = inner.warn_of_same_cluster(cluster, &hello) => match never {},
+    }
+}
+
+/// Ends a link in order, on which nothing else is sent any more: the node at its other end returns the tickets of the
+/// requests that no vault has got yet. They would be lost with the link, and the outcome of their requests unknown.
+async fn recall_requests(
+    inner: &Inner,
+    cluster: &FederatedCluster,
+    queue: &Queue,
+    answers: &mut Streaming<Batch>,
+    reassembly: &mut Reassembly<'_>,
+) {
+    let (ask, reply) = cluster.pending_requests.open();
+    queue.hurry();
+    if queue.push(ask.get(), wrap(None, Body::Find(Find { recall: true, ..Find::default() }))).is_err() {
+        return;
+    }
+    let reading = async {
+        while let Ok(Some(batch)) = answers.message().await
+            && let Ok(frames) = reassembly.frames(batch).await
+        {
+            let is_wanted = |frame: &Frame| matches!(frame.body, Some(frame::Body::Vault(_) | frame::Body::Reply(_)));
+            frames.into_iter().filter(is_wanted).for_each(|frame| handle_frame(inner, cluster, frame));
+        }
+    };
+    tokio::select! {
+        () = reading => {}
+        _ = reply.within(DISCONNECT_TIMEOUT) => {}
     }
 }
 

@@ -112,6 +112,7 @@ fn handle_vault(inner: &Arc<Inner>, caller: Caller, ask: u64, Vault { frame }: V
         (Some(Body::Locate(_) | Body::PairingClaim(_) | Body::PairingQuery(_)), _) if ask == 0 => {
             refuse(inner, caller, ask);
         }
+        (Some(Body::ForwardAnswer(_) | Body::Find(_)), _) if ask == 0 => refuse(inner, caller, ask),
         (Some(Body::VaultRank(_) | Body::VaultTombstones(_)), _) if ask != 0 => refuse(inner, caller, ask),
         (Some(Body::Locate(locate)), _) if locate.principal.as_ref().is_some_and(|p| p.kind() == proto::Kind::Peer) => {
             inner.supervisor.spawn_quiet(locate_peer(inner.clone(), caller, ask, locate));

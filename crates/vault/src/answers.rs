@@ -1,48 +1,51 @@
 //! Answers of vaults: finds them at the other nodes for agents that poll, and forwards them to the node that waits.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use tokio::time::Instant;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
 use waystation_cluster::convert;
-use waystation_cluster::proto::{Done, ForwardAnswer, Poll, PollResult, frame::Body, poll_result::State, reply};
+use waystation_cluster::proto::{ForwardAnswer, Poll, PollResult, frame::Body, poll_result::State, reply};
 use waystation_cluster::view::View;
 use waystation_domain::clock::Millis;
-use waystation_domain::ids::{NodeRun, RequestId, VaultId};
+use waystation_domain::ids::{RequestId, VaultId};
 use waystation_platform::time;
 
 use super::frames;
 use super::lookup::FIND_TIMEOUT;
+use super::offers::{OFFER_PAUSE, OFFER_TIMEOUT, Replies};
 use super::poll_deadlines::PollDeadlines;
 use super::record::Submitter;
 use super::state::{AnswerVerdict, Polled};
 use super::vaults::Vaults;
 
-/// Most stray answers that are forwarded at a time. See [`AnswerVerdict::Stray`].
-const MAX_STRAYS: usize = 256;
+/// Why no node has taken a vault's answer. `Display` is the message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum NotTaken {
+    /// The vault has no such request.
+    #[error("Not the owner of this request")]
+    Unknown,
+    /// A node or cluster that may have the request has not replied.
+    #[error("The relay cannot reach the node that may have this request; try again")]
+    Unavailable,
+}
 
-/// Most hops of a forwarded answer: a frame is forwarded once inside a cluster.
-const MAX_HOPS: u32 = 1;
-
-/// How long another node may take to say whether it has accepted an answer.
-const FORWARD_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// How often an answer is offered to all nodes while some do not reply, because a vault sends each answer only once.
-const FORWARD_ATTEMPTS: usize = 4;
-
-/// How often an answer is tried again while its request may be on its way from another cluster.
-const EARLY_ANSWER_INTERVAL: Duration = Duration::from_millis(100);
+impl NotTaken {
+    pub fn code(self) -> &'static str {
+        match self {
+            Self::Unknown => "RELAY_UNAUTHORIZED",
+            Self::Unavailable => "RELAY_UNAVAILABLE",
+        }
+    }
+}
 
 pub struct Answers {
     vaults: Arc<Vaults>,
     /// When the requests expire for which agents may poll here.
     pub deadlines: PollDeadlines,
     last_loss: Mutex<LastLoss>,
-    /// Permits for stray answers that are being forwarded.
-    strays: Arc<Semaphore>,
 }
 
 /// The last time at which a node left the view without a drain.
@@ -57,7 +60,6 @@ impl Answers {
             vaults: vaults.clone(),
             deadlines: PollDeadlines::default(),
             last_loss: Mutex::new(LastLoss { view: vaults.context.cluster.nodes(), at: None }),
-            strays: Arc::new(Semaphore::new(MAX_STRAYS)),
         })
     }
 
@@ -70,17 +72,6 @@ impl Answers {
             Polled::Pending => PollResult { state: State::Pending.into(), ..PollResult::default() },
             Polled::Answered(frame) => PollResult { state: State::Answered.into(), frame: frame.into() },
         }
-    }
-
-    pub fn handle_forwarded(&self, answer: ForwardAnswer) -> Done {
-        let request = RequestId::from(answer.request_id.as_str());
-        let frame = frames::text(answer.frame).filter(|_| answer.hops <= MAX_HOPS);
-        let verdict = frame.and_then(|frame| {
-            self.vaults
-                .with_known(&answer.vault_id, |state, context| state.handle_vault_answer(&request, frame, context))
-        });
-        let is_stored = verdict == Some(AnswerVerdict::Stored);
-        Done { yes: is_stored || verdict == Some(AnswerVerdict::Stray), count: u64::from(is_stored) }
     }
 
     /// Serves an agent's poll for a request that `requester` submitted. Asks the other nodes if this one has no answer.
@@ -130,94 +121,66 @@ impl Answers {
         loss.at.is_some_and(|at| now.since(at) < self.vaults.context.settings.reconnect_grace)
     }
 
-    /// Forwards an answer as `verdict` demands. Returns whether this node or another one has accepted the answer. A
-    /// vault that has just come from another cluster may answer before its requests have followed it. The answer then
-    /// waits for them, because the vault will not give it again.
+    /// Forwards an answer as `verdict` demands, until a node of any cluster has taken it. The vault will not give it
+    /// again, so it waits for nodes that are silent, and for requests that follow a vault from another cluster.
     pub async fn route(
-        self: &Arc<Self>,
+        &self,
         vault: &VaultId,
         request: &RequestId,
         answer: Utf8Bytes,
         mut verdict: AnswerVerdict,
-    ) -> bool {
+    ) -> Result<(), NotTaken> {
         let vaults = &self.vaults;
-        while !self.route_once(vault, request, answer.clone(), verdict).await {
-            if vaults.with_known(vault.as_str(), |state, context| state.expects_requests(context)) != Some(true) {
-                return false;
+        let offer = frames::offer(vault, request, &answer);
+        let deadline = Instant::now() + OFFER_TIMEOUT;
+        loop {
+            let replies = self.route_once(&offer, verdict).await;
+            if replies.is_known {
+                return Ok(());
             }
-            tokio::time::sleep(EARLY_ANSWER_INTERVAL).await;
+            let is_early = vaults.with_known(vault.as_str(), |state, context| state.expects_requests(context));
+            if is_early != Some(true) && (!replies.is_silent || Instant::now() >= deadline) {
+                let is_unsure = replies.is_silent || self.has_lost_node() || self.lacks_cluster();
+                return Err(if is_unsure { NotTaken::Unavailable } else { NotTaken::Unknown });
+            }
+            tokio::time::sleep(OFFER_PAUSE).await;
             verdict = vaults
                 .with_known(vault.as_str(), |state, context| {
                     state.handle_vault_answer(request, answer.clone(), context)
                 })
                 .unwrap_or(AnswerVerdict::Unknown);
         }
-        true
     }
 
-    async fn route_once(
-        self: &Arc<Self>,
-        vault: &VaultId,
-        request: &RequestId,
-        answer: Utf8Bytes,
-        verdict: AnswerVerdict,
-    ) -> bool {
-        match verdict {
-            AnswerVerdict::Stored => true,
-            AnswerVerdict::Elsewhere(node) => self.forward(vault, request, answer, Some(node)).await,
-            AnswerVerdict::Unknown => self.forward(vault, request, answer, None).await,
+    /// The vault's home comes first, because only it knows which request is meant if several have the same id. The
+    /// nodes at which agents wait are the last resort.
+    async fn route_once(&self, offer: &ForwardAnswer, verdict: AnswerVerdict) -> Replies {
+        let vaults = &self.vaults;
+        let mut replies = match verdict {
+            AnswerVerdict::Stored => return Replies { is_known: true, ..Replies::default() },
             AnswerVerdict::Stray => {
-                self.forward_stray(vault.clone(), request.clone(), answer);
-                true
+                vaults.offer_stray(offer.clone());
+                return Replies { is_known: true, ..Replies::default() };
             }
+            AnswerVerdict::Elsewhere(node) => vaults.offer_to(&node, offer).await,
+            AnswerVerdict::Unknown => Replies::default(),
+        };
+        vaults.offer_to_others(offer, &mut replies).await;
+        if !replies.is_settled && (replies.is_silent || !replies.is_known) {
+            let last = ForwardAnswer { is_last_resort: true, ..offer.clone() };
+            replies.is_silent = false;
+            replies.add(Ok(reply::Body::Done(vaults.handle_offer(&last))));
+            vaults.offer_to_others(&last, &mut replies).await;
         }
+        if replies.is_known && replies.is_silent && !replies.is_settled {
+            vaults.offer_stray(offer.clone());
+        }
+        replies
     }
 
-    /// Offers an answer that this node has stored to all other nodes, one of which may wait for it. Runs in a task of
-    /// its own, so that a node that does not reply does not delay the vault.
-    pub fn forward_stray(self: &Arc<Self>, vault: VaultId, request: RequestId, answer: Utf8Bytes) {
-        if self.vaults.context.is_alone() {
-            return;
-        }
-        let Ok(permit) = self.strays.clone().try_acquire_owned() else {
-            return self.vaults.context.metrics.drop_one("vault", "stray_answers");
-        };
-        let this = self.clone();
-        self.vaults.context.spawn(async move {
-            this.forward(&vault, &request, answer, None).await;
-            drop(permit);
-        });
-    }
-
-    /// Sends an answer to the node that has the request. If `node` is not given, or had an answer already, offers it to
-    /// all nodes. Returns whether one of them knows the request.
-    async fn forward(&self, vault: &VaultId, request: &RequestId, answer: Utf8Bytes, node: Option<NodeRun>) -> bool {
-        let vault_id = vault.to_string();
-        let request_id = request.to_string();
-        let body = Body::ForwardAnswer(ForwardAnswer { vault_id, request_id, frame: answer.into(), hops: 1 });
-        let cluster = &self.vaults.context.cluster;
-        let mut known = false;
-        let mut is_taken = |reply| {
-            let reply::Body::Done(done) = reply else { return false };
-            known |= done.yes;
-            done.count > 0
-        };
-        if let Some(node) = node
-            && let Ok(reply) = cluster.links.ask(&node, body.clone(), FORWARD_TIMEOUT).await
-            && is_taken(reply)
-        {
-            return true;
-        }
-        for _ in 0..FORWARD_ATTEMPTS {
-            let replies = cluster.ask_all(&body, FORWARD_TIMEOUT).await;
-            let mut is_over = replies.iter().all(|(_, reply)| reply.is_ok());
-            for reply in replies.into_iter().filter_map(|(_, reply)| reply.ok()) {
-                is_over |= is_taken(reply);
-            }
-            if is_over {
-                break;
-            }
-        }
-        known
+    /// Whether a federated cluster has no link.
+    fn lacks_cluster(&self) -> bool {
+        let client = self.vaults.context.cluster.federation.client.get();
+        client.is_some_and(|client| client.linked_clusters().len() < client.all_clusters().len())
     }
 }

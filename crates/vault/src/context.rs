@@ -12,7 +12,7 @@ use waystation_cluster::remote::Remote;
 use waystation_config::{Config, VaultConfig};
 use waystation_domain::address::AddressKey;
 use waystation_domain::clock::Millis;
-use waystation_domain::ids::RequestId;
+use waystation_domain::ids::{NodeRun, RequestId};
 use waystation_domain::placement::KeyHash;
 use waystation_observe::metrics::Metrics;
 use waystation_platform::time;
@@ -40,6 +40,10 @@ pub struct ServiceContext {
     pub draining_since: AtomicU64,
     /// Whether vaults are disconnected although no other node takes them.
     pub releases_vaults: AtomicBool,
+    /// Whether this node is about to exit, and so takes and routes no more requests.
+    pub is_leaving: AtomicBool,
+    /// The other nodes that have said so of themselves.
+    exits: Mutex<Vec<NodeRun>>,
     /// Rings during a drain.
     pub alarm: Alarm,
     pub admission: Arc<Admission>,
@@ -67,6 +71,8 @@ impl ServiceContext {
             supervisor,
             draining_since: AtomicU64::new(0),
             releases_vaults: AtomicBool::new(false),
+            is_leaving: AtomicBool::new(false),
+            exits: Mutex::default(),
             admission,
             next_number: AtomicU64::new(1),
         }
@@ -141,6 +147,21 @@ impl ServiceContext {
             self.alarm.rest(Duration::MAX).until.cancelled().await;
             tokio::time::sleep(INTERVAL).await;
         }
+    }
+
+    /// Notes that another node is about to exit, and forgets those that have. Returns whether this is news.
+    pub fn note_exit(&self, node: &NodeRun) -> bool {
+        let view = self.cluster.nodes();
+        let mut exits = self.exits.lock();
+        let is_news = !exits.contains(node);
+        exits.retain(|other| other != node && view.is_live(other));
+        exits.push(node.clone());
+        is_news
+    }
+
+    /// Whether another node has said that it is about to exit.
+    pub fn is_exiting(&self, node: &NodeRun) -> bool {
+        self.exits.lock().contains(node)
     }
 
     /// Whether another node is in service, and can register vaults.

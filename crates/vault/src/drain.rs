@@ -4,17 +4,20 @@
 //! - Vaults are sent to another node as soon as they have no unanswered requests. If no other node is in service, they
 //!   stay connected until nothing else is left here and this node is about to end, because a vault that is refused
 //!   doubles its wait before each further attempt.
+//! - A request to sign or write fails if its [ticket](super::tickets) ends with the process. So the node first has the
+//!   others stop sending it requests, and only then gives away what it has ([`VaultService::leave`]).
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use waystation_cluster::proto::{Find, frame::Body};
 use waystation_cluster::remote::Remote;
+use waystation_domain::ids::NodeRun;
 use waystation_domain::limits::AGENT_TIMEOUT;
 use waystation_platform::time;
 use waystation_runtime::protocol::Rest;
 
-use super::service::VaultService;
+use super::service::{Parts, VaultService};
 use super::state::VaultState;
 use super::waiter::RESTART;
 
@@ -93,13 +96,27 @@ impl VaultService {
         awaited
     }
 
-    /// Hands the records for which agents may still poll to another node, if there is one.
-    pub fn hand_over(&self) {
-        let view = self.parts.context.cluster.nodes();
-        let successor = view.others().find(|member| !member.info.draining).or_else(|| view.others().next());
-        if let Some(successor) = successor.map(|member| Remote::Node(member.run.clone())) {
-            self.parts.vaults.for_each(|state, context| state.hand_over(&successor, context));
-        }
+    /// Has other nodes continue the sessions of vaults that poll, which may not do so again for a minute.
+    pub async fn hand_over_polls(&self, timeout: Duration) {
+        // The requests of the sessions that are left wait for the reconnect grace.
+        let _ = tokio::time::timeout(timeout, self.parts.polling.hand_over()).await;
+    }
+
+    /// The last step of a drain: gives all requests and answers to the nodes that need them. Waits twice for the other
+    /// nodes, each time for `timeout` at most.
+    pub async fn leave(&self, timeout: Duration) {
+        let Parts { context, vaults, .. } = &*self.parts;
+        context.is_leaving.store(true, Ordering::Relaxed);
+        let recalled = async {
+            if self.open_requests() > 0 {
+                context.federation.recall_requests(timeout).await;
+            }
+        };
+        tokio::join!(self.announce_exit(timeout), recalled);
+        self.hand_over();
+        self.abandon();
+        // After the time-out, an answer is found only if its request comes to this cluster again.
+        let _ = tokio::join!(self.announce_exit(timeout), tokio::time::timeout(timeout, vaults.strays_offered()));
     }
 
     /// Refuses all open requests, so that agents that still wait know that this node stops.
@@ -107,9 +124,28 @@ impl VaultService {
         self.parts.vaults.for_each(|state, context| state.abandon(context));
     }
 
-    /// Waits until every other node has read all frames sent to it before, for `timeout` at most.
-    pub async fn flush_links(&self, timeout: Duration) {
-        // Links keep their order, so a reply means that everything sent before was read.
+    /// Tells the other nodes that this one is about to exit. Links keep their order, so a node that has replied has
+    /// read all earlier frames, and none of its requests is still on the way here.
+    async fn announce_exit(&self, timeout: Duration) {
         self.parts.context.cluster.ask_all(&Body::Find(Find::default()), timeout).await;
+    }
+
+    /// Hands the records for which agents may still poll to another node, if there is one.
+    fn hand_over(&self) {
+        let view = self.parts.context.cluster.nodes();
+        let others = || view.others().map(|member| (Remote::Node(member.run.clone()), member.info.draining));
+        let serving: Vec<_> = others().filter(|(_, is_draining)| !is_draining).map(|(node, _)| node).collect();
+        let successors = if serving.is_empty() { others().map(|(node, _)| node).collect() } else { serving };
+        self.parts.vaults.for_each(|state, context| state.hand_over(&successors, context));
+    }
+}
+
+impl Parts {
+    /// Another node is about to exit. From now on it counts as lost, so that the requests for its vaults wait here.
+    pub(super) fn handle_exit(&self, node: &NodeRun) {
+        if self.context.note_exit(node) {
+            let lost = Remote::Node(node.clone());
+            self.vaults.for_each(|state, context| state.handle_node_lost(&lost, context));
+        }
     }
 }

@@ -165,6 +165,22 @@ pub fn answer(vault: &VaultId, request: &RequestId, id: RecordId, frame: &Utf8By
     })
 }
 
+/// A `Find` frame for this request.
+pub fn find(vault: &VaultId, request: &RequestId, id: RecordId) -> proto::Find {
+    proto::Find { vault_id: vault.to_string(), request_id: request.to_string(), record_id: id_bits(id), recall: false }
+}
+
+/// A `ForwardAnswer` frame with a vault's answer to the request of that id.
+pub fn offer(vault: &VaultId, request: &RequestId, frame: &Utf8Bytes) -> proto::ForwardAnswer {
+    proto::ForwardAnswer {
+        vault_id: vault.to_string(),
+        request_id: request.to_string(),
+        frame: frame.clone().into(),
+        hops: 1,
+        ..proto::ForwardAnswer::default()
+    }
+}
+
 /// A `Refused` frame from a node that does not have the vault.
 pub fn not_here(vault: &VaultId, request: &RequestId, id: RecordId, tickets: &Tickets) -> Body {
     refused_frame(vault, request, id, (Reason::NotHere, Duration::ZERO), tickets)

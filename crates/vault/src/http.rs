@@ -14,8 +14,9 @@ use waystation_platform::time;
 use waystation_wire::dcp::envelope::{EnvelopeError, RecordId, Unchecked};
 use waystation_wire::dcp::fields::{self, Fields};
 use waystation_wire::dcp::frame;
-use waystation_wire::dcp::registration::{ProofRequired, Verified, verify_proof};
+use waystation_wire::dcp::registration::{ProofRequired, Verified, verify_proof, without_proof};
 
+use super::answers::NotTaken;
 use super::pairing::{Pairing, PairingResponse};
 use super::polling::Fetched;
 use super::record::{NewRequest, PollToken, Submitter};
@@ -186,12 +187,10 @@ impl VaultService {
         ok(poll.no_requests())
     }
 
-    /// `POST /relay/respond`: a vault answers.
+    /// `POST /relay/respond`: a vault answers. Its agent gets the body without the proof.
     pub async fn post_respond(&self, body: &str) -> HttpResponse {
-        let fields = Fields::parse(body.as_bytes());
-        let request = fields.as_ref().and_then(|f| f.text("request_id"));
-        let payload = fields.as_ref().and_then(|f| f.text("encrypted_payload"));
-        let (Some(request), Some(_)) = (request, payload) else {
+        let fields = Fields::parse(body.as_bytes()).filter(|fields| fields.text("encrypted_payload").is_some());
+        let Some((request, fields)) = fields.and_then(|fields| Some((fields.text("request_id")?, fields))) else {
             return self.error(400, "RELAY_INVALID_ENVELOPE", "Invalid response envelope", None);
         };
         let verified = match self.check_proof(body.as_bytes(), None, false).await {
@@ -200,19 +199,21 @@ impl VaultService {
         };
         let vault = verified.vault_id;
         let request = RequestId::from(&*request);
-        let text = serde_json::from_str::<&RawValue>(body).map_or(body, RawValue::get);
-        if !self.parts.flow_control.try_pass(&vault, &request, text.len()) {
-            self.parts.flow_control.reserve(&vault, &request, text.len()).await;
+        if !self.parts.flow_control.try_pass(&vault, &request, body.len()) {
+            self.parts.flow_control.reserve(&vault, &request, body.len()).await;
         }
-        let answer = frame::write("response", text, time::now());
+        let answer = frame::write("response", &without_proof(&fields), time::now());
         let verdict = self
             .parts
             .vaults
             .with_known(vault.as_str(), |state, context| state.handle_vault_answer(&request, answer.clone(), context));
-        if self.parts.answers.route(&vault, &request, answer, verdict.unwrap_or(AnswerVerdict::Unknown)).await {
-            return HttpResponse::new(200, &json!({"success": true, "request_id": request.as_str()}));
+        match self.parts.answers.route(&vault, &request, answer, verdict.unwrap_or(AnswerVerdict::Unknown)).await {
+            Ok(()) => HttpResponse::new(200, &json!({"success": true, "request_id": request.as_str()})),
+            Err(why @ NotTaken::Unknown) => self.error(403, why.code(), &why.to_string(), None),
+            Err(why @ NotTaken::Unavailable) => {
+                self.error(503, why.code(), &why.to_string(), None).with("retry-after", 1)
+            }
         }
-        self.error(403, "RELAY_UNAUTHORIZED", "Not the owner of this request", None)
     }
 
     /// `POST /v1/mobile/vaults/{vault_id}/online`: the vault counts as connected without a socket, for

@@ -10,11 +10,11 @@
 //! | `flow_control` | large answers wait for memory at the agent's node |
 //! | `polling` | sessions of vaults that poll over HTTP |
 //! | `answers` | finds answers at the other nodes, and forwards answers to them |
-//! | `vaults`, `lookup`, `register` | calls the state machines of vaults, and carries out their effects |
+//! | `vaults`, `lookup`, `offers`, `register` | calls the state machines of vaults, and carries out their effects |
 //! | `state/` | the state machine of one vault, without input or output |
 //! | `tickets` | keep a vault from being asked twice to sign or write |
 //! | `context` | settings, cluster, metrics, tasks and drain state, which the parts above share |
-//! | `federation/` | exchange with other clusters; only its `handler` uses the parts above |
+//! | `federation/` | exchange with other clusters; only its `handler` and `recall` use the parts above |
 //! | `pairing/` | pairs agents with vaults, and wakes vaults on phones |
 
 mod admin;
@@ -28,6 +28,7 @@ mod frames;
 pub mod http;
 mod limit;
 mod lookup;
+mod offers;
 pub mod pairing;
 mod poll_deadlines;
 mod polling;

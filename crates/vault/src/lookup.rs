@@ -39,6 +39,8 @@ impl Vaults {
         };
         self.with_known(vault.as_str(), |state, context| {
             let result = match located {
+                // Read under the vault's lock, which the reply to that node's notice waits for.
+                Located::At { run, .. } if self.context.is_exiting(&run) => LookupResult::Lost(context.bounds.grace),
                 // If two nodes both only wait for the vault, neither may send its requests to the other.
                 Located::At { liveness: Liveness::Waiting, .. } if state.is_waiting() => LookupResult::Absent,
                 Located::At { run, epoch, liveness } => LookupResult::At(Remote::Node(run), liveness, epoch),
@@ -73,8 +75,7 @@ impl Vaults {
     /// Asks the nodes that keep answers of the vault for that of the request. A node that has it sends it before it
     /// replies.
     pub async fn find_answer(self: Arc<Self>, vault: VaultId, request: RequestId, id: RecordId) {
-        let find =
-            Find { vault_id: vault.to_string(), request_id: request.to_string(), record_id: frames::id_bits(id) };
+        let find = frames::find(&vault, &request, id);
         // A node that delivers to the vault may have got its first answer just now.
         let topics = Topic::Answers | Topic::Presence;
         let key = Principal::vault(vault.as_str()).hash();
@@ -82,10 +83,13 @@ impl Vaults {
         self.with_known(vault.as_str(), |state, context| state.handle_answer_not_found(&request, id, context));
     }
 
-    /// Sends a kept answer to the node that asks for it, or else the vault's tombstones, before the reply.
+    /// Sends the node that asks a kept answer, the tickets that it recalls, or the vault's tombstones, before the reply.
     pub fn handle_find(self: &Arc<Self>, from: &NodeRun, find: &Find) -> Done {
         let request = RequestId::from(find.request_id.as_str());
-        if find.record_id.is_none() {
+        if let Some(id) = frames::id_from(find.record_id.as_ref()).filter(|_| find.recall) {
+            let from = Remote::Node(from.clone());
+            self.with_known(&find.vault_id, |state, context| state.handle_recall(&from, &request, id, context));
+        } else if find.record_id.is_none() {
             let from = Remote::Node(from.clone());
             self.with_known(&find.vault_id, |state, context| state.send_tombstones(&from, context));
         } else if let Some(id) = frames::id_from(find.record_id.as_ref())

@@ -9,11 +9,14 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
 use waystation_cluster::presence::Located;
-use waystation_cluster::proto::{FetchRequests, FetchedRequests, frame::Body, reply};
+use waystation_cluster::proto::{FetchRequests, FetchedRequests, PollingSession, frame::Body, reply};
+use waystation_cluster::view::Member;
 use waystation_domain::clock::{Epoch, Millis};
 use waystation_domain::ids::{NodeRun, RequestId, VaultId};
 use waystation_domain::limits::{HEARTBEAT_TIMEOUT, MAX_ID_BYTES};
@@ -22,6 +25,7 @@ use waystation_platform::time;
 use waystation_wire::dcp::frame;
 use waystation_wire::dcp::registration::Verified;
 
+use super::state::Session;
 use super::vaults::Vaults;
 
 /// Most requests that one response to a poll has.
@@ -36,6 +40,9 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// How long other nodes may take to say which of them has the polling session, and that one to reply. This is longer
 /// than a dead node is in the view, because requests come again if the session moves.
 const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Most sessions that a stopping node hands over at a time.
+const MAX_HANDOVERS: usize = 256;
 
 /// The polling session of a vault.
 struct Poller {
@@ -86,7 +93,7 @@ impl Poll {
             poll: number,
             last_seen: last_seen.map(str::to_owned),
             deduplicates: self.deduplicates,
-            await_change_of: 0,
+            ..FetchRequests::default()
         }
     }
 }
@@ -98,8 +105,8 @@ pub struct Polling {
 }
 
 impl Polling {
-    pub fn new(vaults: &Arc<Vaults>) -> Self {
-        Self { vaults: vaults.clone(), pollers: Mutex::default() }
+    pub fn new(vaults: &Arc<Vaults>) -> Arc<Self> {
+        Arc::new(Self { vaults: vaults.clone(), pollers: Mutex::default() })
     }
 
     /// The vault polls: extends its polling session, at whichever node that is, or opens one here.
@@ -119,7 +126,8 @@ impl Polling {
             return poll;
         }
         if node.is_some() || gets_requests.is_none() {
-            self.open_polling(verified, epoch).await;
+            let key = Bytes::copy_from_slice(&verified.signing_key.0);
+            self.open_polling(&poll.vault, key, epoch, HEARTBEAT_TIMEOUT).await;
         }
         poll
     }
@@ -154,8 +162,17 @@ impl Polling {
         }
     }
 
-    /// Another node serves a poll of a vault whose polling session should be here.
-    pub fn handle_frame(&self, from: &NodeRun, ask: u64, fetch: FetchRequests) {
+    /// Another node serves a poll of a vault whose polling session should be here, or hands such a session over.
+    pub fn handle_frame(self: &Arc<Self>, from: &NodeRun, ask: u64, mut fetch: FetchRequests) {
+        if let Some(session) = fetch.handed_over.take() {
+            let this = self.clone();
+            let from = from.clone();
+            return self.vaults.context.spawn(async move {
+                this.take_over(&fetch.vault_id.as_str().into(), session).await;
+                let done = reply::Body::FetchedRequests(FetchedRequests::default());
+                this.vaults.context.cluster.links.reply(&from, ask, done);
+            });
+        }
         if fetch.await_change_of == 0 {
             return self.vaults.context.cluster.links.reply(from, ask, self.handle_fetch(&fetch));
         }
@@ -217,17 +234,56 @@ impl Polling {
         }
     }
 
+    /// This node is about to exit: has other nodes continue its sessions. Their requests follow them.
+    pub async fn hand_over(&self) {
+        let sessions: Vec<_> =
+            self.pollers.lock().iter().map(|(vault, poller)| (vault.clone(), poller.until)).collect();
+        stream::iter(sessions)
+            .for_each_concurrent(MAX_HANDOVERS, |(vault, until)| self.hand_over_one(vault, until))
+            .await;
+    }
+
+    async fn hand_over_one(&self, vault: VaultId, until: Millis) {
+        if self.gets_requests(&vault, false) != Some(true) {
+            return;
+        }
+        let view = self.vaults.context.cluster.nodes();
+        let is_fit = |owner: &&Member| owner.run != self.vaults.context.cluster.me && !owner.info.draining;
+        let successor =
+            view.owners(Principal::vault(vault.as_str()).hash()).find(is_fit).map(|owner| owner.run.clone());
+        let session = self.vaults.with_known(vault.as_str(), |state, context| {
+            let session = state.sessions().find(|session| session.outbox.is_none())?;
+            let lasts_ms = until.0.saturating_sub(context.monotonic.0);
+            Some(PollingSession { key: session.key.clone(), epoch: session.epoch.0, lasts_ms })
+        });
+        if let Some((successor, session)) = successor.zip(session.flatten()) {
+            let fetch = FetchRequests { vault_id: vault.to_string(), handed_over: Some(session), ..Default::default() };
+            self.ask(&successor, fetch, TIMEOUT).await;
+        }
+    }
+
+    /// Continues the session of a node that is about to exit, unless the vault has polled here meanwhile.
+    async fn take_over(&self, vault: &VaultId, session: PollingSession) {
+        if self.gets_requests(vault, false) != Some(true) {
+            // The next epoch outranks that node's session, and none that the vault has opened since.
+            let epoch = Epoch(session.epoch.saturating_add(1));
+            let lasts = Duration::from_millis(session.lasts_ms).min(HEARTBEAT_TIMEOUT);
+            // The key is copied, because a slice of it would keep the link's whole batch in memory.
+            self.open_polling(vault, Bytes::copy_from_slice(&session.key), epoch, lasts).await;
+        }
+    }
+
     /// Opens the vault's polling session here, and fetches its requests from the other nodes.
-    async fn open_polling(&self, verified: &Verified, epoch: Epoch) {
-        let session = {
-            let until = time::monotonic().plus(HEARTBEAT_TIMEOUT);
+    async fn open_polling(&self, vault: &VaultId, key: Bytes, epoch: Epoch, lasts: Duration) {
+        let number = {
+            let until = time::monotonic().plus(lasts);
             let new = || Poller { number: self.vaults.context.next_number(), until, newest: 0, last_sent: None };
             let mut pollers = self.pollers.lock();
-            let poller = pollers.entry(verified.vault_id.clone()).or_insert_with(new);
+            let poller = pollers.entry(vault.clone()).or_insert_with(new);
             poller.until = until;
             poller.number
         };
-        self.vaults.open_session(verified, session, epoch, None).await;
+        self.vaults.open_session(vault, Session { number, epoch, key, outbox: None, deduplicates: false }).await;
     }
 
     /// The other node that has the vault's polling session. `None` as well if the vault has a socket, which gets its

@@ -221,6 +221,15 @@ impl Record {
         }
     }
 
+    /// `node` no longer waits for the request's end. If it was the origin, a replica takes its place.
+    pub fn stop_telling(&mut self, node: &Remote) {
+        self.replicas.retain(|replica| replica != node);
+        if self.has_origin(node) {
+            let successor = if self.is_open() { self.replicas.pop() } else { None };
+            self.origin = successor.map_or(Origin::Local(Waiter::Nobody), Origin::Remote);
+        }
+    }
+
     /// Updates where the vault is, and remembers the previous node.
     pub fn set_location(&mut self, location: Location) {
         let before = std::mem::replace(&mut self.location, location);

@@ -11,10 +11,9 @@ use waystation_cluster::index::Topic;
 use waystation_cluster::proto::{Adopt, Adopted, frame::Body, reply};
 use waystation_cluster::remote::Remote;
 use waystation_domain::clock::Epoch;
-use waystation_domain::ids::NodeRun;
+use waystation_domain::ids::{NodeRun, VaultId};
 use waystation_domain::limits::NONCE_RETENTION;
 use waystation_domain::principal::{Liveness, Principal};
-use waystation_runtime::outbox::Outbox;
 use waystation_wire::dcp::frame;
 use waystation_wire::dcp::registration::Verified;
 
@@ -50,10 +49,9 @@ impl Vaults {
 
     /// Opens a session of the vault at this node and fetches its records from the nodes that know it. A socket is told
     /// first that it is registered.
-    pub async fn open_session(self: &Arc<Self>, proof: &Verified, number: u64, epoch: Epoch, outbox: Option<Outbox>) {
-        let vault = proof.vault_id.as_str();
-        let proven = Bytes::copy_from_slice(&proof.signing_key.0);
-        let session = Session { number, epoch, key: proven.clone(), outbox, deduplicates: proof.deduplicates };
+    pub async fn open_session(self: &Arc<Self>, id: &VaultId, session: Session) {
+        let vault = id.as_str();
+        let proven = session.key.clone();
         let cluster = &self.context.cluster;
         let principal = Principal::vault(vault);
         let key = principal.hash();
@@ -68,7 +66,7 @@ impl Vaults {
             state.handle_session_opened(session, context);
             state.rank()
         });
-        self.context.federation.vault_connected(&proof.vault_id);
+        self.context.federation.vault_connected(id);
         let Some((liveness, epoch)) = opened else { return };
         let standing = convert::liveness(liveness).into();
         let adopt = Body::Adopt(Adopt { vault_id: vault.to_owned(), epoch: epoch.0, standing });
@@ -79,7 +77,7 @@ impl Vaults {
         );
         let complete = replies.iter().all(|(_, reply)| reply.is_ok());
         let outranking = replies.into_iter().filter_map(|(node, reply)| match reply {
-            Ok(reply::Body::Adopted(adopted)) if adopted.newer_here => {
+            Ok(reply::Body::Adopted(adopted)) if adopted.newer_here && !self.context.is_exiting(&node) => {
                 let liveness = convert::liveness_from(adopted.standing()).unwrap_or(Liveness::Live);
                 Some(((liveness, Epoch(adopted.epoch)), node))
             }

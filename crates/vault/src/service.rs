@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
-use waystation_cluster::proto::{frame::Body, reply};
+use waystation_cluster::proto::{Done, frame::Body, reply};
 use waystation_cluster::remote::Remote;
 use waystation_cluster::view::View;
 use waystation_cluster::{Cluster, FrameHandler, convert};
@@ -47,7 +47,7 @@ pub(super) struct Parts {
     pub vaults: Arc<Vaults>,
     pub answers: Arc<Answers>,
     pub flow_control: Arc<FlowControl>,
-    pub polling: Polling,
+    pub polling: Arc<Polling>,
     pub session_mode: Arc<SessionMode>,
     pub pairing: Pairing,
     /// Number of open vault sockets, registered or not.
@@ -206,9 +206,13 @@ impl FrameHandler for Parts {
                 vaults.with(&list.vault_id, |state, context| state.handle_tombstones(&list, context));
             }
             Body::SessionProbe(probe) => reply(reply::Body::Done(self.session_mode.handle_probe(&probe))),
+            Body::Find(find) if find.vault_id.is_empty() => {
+                self.handle_exit(from);
+                reply(reply::Body::Done(Done::default()));
+            }
             Body::Find(find) => reply(reply::Body::Done(vaults.handle_find(from, &find))),
             Body::Poll(poll) => reply(reply::Body::Poll(self.answers.handle_poll(&poll))),
-            Body::ForwardAnswer(answer) => reply(reply::Body::Done(self.answers.handle_forwarded(answer))),
+            Body::ForwardAnswer(offer) => reply(reply::Body::Done(vaults.handle_offer(&offer))),
             Body::FetchRequests(fetch) => self.polling.handle_frame(from, ask, fetch),
             Body::Notify(notify) => {
                 if let Some(frame) = frames::text(notify.frame) {
@@ -270,7 +274,6 @@ pub(super) mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
-    use waystation_domain::address::AddressKey;
     use waystation_domain::clock::Epoch;
     use waystation_domain::ids::VaultId;
     use waystation_runtime::outbox::Outbox;
@@ -296,7 +299,7 @@ pub(super) mod tests {
         service.start(&Config::from_pairs([]).unwrap()).unwrap();
         let (vault, outbox) = (VaultId::from("vault_demo01"), Outbox::new(1 << 20));
         service.parts.session_mode.with(|table, context| {
-            table.vaults.begin_registration(1, &vault, AddressKey::OVERFLOW, &outbox, context);
+            table.vaults.begin_registration(1, &vault, &outbox, context);
             table.vaults.complete_registration(1, Epoch(1), context);
             table.vaults.open(&agents.me, SessionId([7; 16]), &vault, "token", context);
         });

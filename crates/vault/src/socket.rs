@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
@@ -31,7 +32,7 @@ use waystation_wire::dcp::usual;
 use super::refusal::Limit;
 use super::service::{Parts, VaultService};
 use super::session_mode::VaultRegistration;
-use super::state::{Context, VaultState};
+use super::state::{Context, Session, VaultState};
 use super::waiter::RESTART;
 
 /// How long a vault may take to answer before it is sent to another node, where it can still answer. A vault whose
@@ -140,6 +141,13 @@ impl Protocol for VaultProtocol {
         Step::Continue
     }
 
+    /// A vault that a drain disconnects may have sent an answer at that moment, and will not send it again.
+    fn on_late_message(&mut self, message: Incoming<'_>) -> Step {
+        let may_answer = self.socket.parts.context.evicts_vaults() && message.bytes().len() <= self.limit;
+        let response = may_answer.then(|| Frame::parse(message.bytes())).flatten().filter(|f| f.kind == "response");
+        response.and_then(|frame| frame.payload).map_or(Step::Continue, |payload| self.socket.response(payload.get()))
+    }
+
     fn priority(&mut self, _: Incoming<'_>) -> Priority {
         if self.in_use() { Priority::Completes } else { Priority::Deferrable }
     }
@@ -243,7 +251,14 @@ impl VaultSocket {
             self.parts.context.metrics.vault.sockets.inc();
         }
         self.refused_at.store(0, Ordering::Relaxed);
-        self.parts.vaults.open_session(&verified, self.number, epoch, Some(self.outbox.clone())).await;
+        let session = Session {
+            number: self.number,
+            epoch,
+            key: Bytes::copy_from_slice(&verified.signing_key.0),
+            outbox: Some(self.outbox.clone()),
+            deduplicates: verified.deduplicates,
+        };
+        self.parts.vaults.open_session(&verified.vault_id, session).await;
         // A block that came meanwhile has not found the session.
         if context.cluster.blocklist().has(digest) {
             self.outbox.close(BLOCKED.0, BLOCKED.1);

@@ -32,6 +32,10 @@ impl Tickets {
         self.0.iter().any(|(_, is_held)| !is_held)
     }
 
+    pub fn holds_any(&self) -> bool {
+        self.0.iter().any(|(_, is_held)| *is_held)
+    }
+
     /// The same tickets, of which none is held.
     pub fn copy(&self) -> Self {
         Self(self.0.iter().map(|(number, _)| (*number, false)).collect())
@@ -54,7 +58,7 @@ impl Tickets {
             }
         }
         self.limit();
-        other.0.iter().any(|(_, is_held)| *is_held)
+        other.holds_any()
     }
 
     /// Replaces too many tickets with one that nobody holds.

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 
 use hashbrown::HashTable;
 use parking_lot::{Mutex, RwLock};
+use tokio::sync::Semaphore;
 
 use waystation_cluster::index::Topic;
 use waystation_cluster::proto::frame::Body;
@@ -21,6 +22,7 @@ use waystation_wire::dcp::envelope::RecordId;
 
 use super::context::ServiceContext;
 use super::limit::VaultLimit;
+use super::offers::MAX_STRAYS;
 use super::pairing::Push;
 use super::record::{NewRequest, OVERHEAD, Submitter};
 use super::refusal::Refusal;
@@ -37,6 +39,8 @@ pub struct Vaults {
     shards: [Shard; SHARDS],
     /// Wakes vaults on phones, if it is configured.
     pub push: OnceLock<Push>,
+    /// Permits for stray answers that are being offered.
+    pub strays: Arc<Semaphore>,
     max_pending: AtomicUsize,
     usage: Usage,
     kept_answers: Mutex<VecDeque<Kept>>,
@@ -70,6 +74,7 @@ impl Vaults {
             context: context.clone(),
             shards: std::array::from_fn(|_| Shard::default()),
             push: OnceLock::new(),
+            strays: Arc::new(Semaphore::new(MAX_STRAYS as usize)),
             max_pending: context.settings.max_pending.into(),
             usage: Usage::default(),
             kept_answers: Mutex::default(),

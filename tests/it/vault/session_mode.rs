@@ -8,7 +8,7 @@ use waystation::observe::metrics::EdgeMetrics;
 
 use crate::admission::{SECRET, token};
 use crate::support::metrics::count;
-use crate::support::{ELSEWHERE, LONG_TIMEOUT, Socket, TestAgent, TestNode, TestVault, get, http, until, within};
+use crate::support::{LONG_TIMEOUT, Socket, TestAgent, TestNode, TestVault, get, http, until, within};
 
 /// A vault that registers `name` on `path` without a key.
 async fn vault_at(address: SocketAddr, path: &str, name: &str) -> Socket {
@@ -185,11 +185,9 @@ async fn a_name_that_a_key_owns_is_refused_on_all_nodes() {
 async fn binding_a_name_to_a_key_ends_sessions_without_one_on_all_nodes() {
     let nodes = TestNode::cluster(3, &[]).await;
     let (mut vault, mut agent, session) = paired(nodes[0].public, nodes[1].public, "v").await;
-    let mut elsewhere = vault_at(nodes[1].public, "/ws", "v").await;
     let mut owner = TestVault::registered(nodes[2].public, "v", 7).await;
     expect_closed(&mut vault, &session, "vault_id belongs to a key").await;
     expect_error(&mut vault, "RELAY_UNAUTHORIZED").await;
-    expect_error(&mut elsewhere, "RELAY_UNAUTHORIZED").await;
     expect_closed(&mut agent, &session, "the vault has disconnected").await;
     pair(&mut agent, "v").await;
     expect_error(&mut agent, "RELAY_UNAUTHORIZED").await;
@@ -197,30 +195,23 @@ async fn binding_a_name_to_a_key_ends_sessions_without_one_on_all_nodes() {
 }
 
 #[tokio::test]
-async fn the_newest_registration_gets_new_pairs_and_the_older_keeps_its_own() {
-    let nodes = TestNode::cluster(2, &[]).await;
-    let (mut old, mut agent, session) = paired(nodes[0].public, nodes[0].public, "v").await;
-    let mut new = vault_at(nodes[1].public, "/ws", "v").await;
-    let mut late = agent_at(nodes[0].public, "/ws-client", "v").await;
-    accept(&mut new, "v").await;
-    assert_eq!(late.next().await["type"], "paired");
-    exchange_messages(&mut old, &mut agent, &session).await;
-    drop(new);
-    assert_eq!(late.next().await["type"], "closed");
-    pair(&mut late, "v").await;
-    accept(&mut old, "v").await;
-    assert_eq!(late.next().await["type"], "paired");
+async fn a_vault_may_register_its_name_again_on_its_socket() {
+    let node = TestNode::start(&[]).await;
+    let (mut vault, mut agent, session) = paired(node.public, node.public, "v").await;
+    vault.send(&json!({"type": "register", "vault_id": "v"})).await;
+    assert_eq!(vault.next().await["type"], "registered");
+    exchange_messages(&mut vault, &mut agent, &session).await;
 }
 
-/// A client at another address that has asked for the name `v`.
+/// A client that has asked for the name `v`. All clients have the same address, as behind a proxy.
 async fn rival_at(address: SocketAddr) -> Socket {
-    let mut rival = Socket::open(address, "/ws", Some(ELSEWHERE)).await.unwrap();
+    let mut rival = Socket::open(address, "/ws", None).await.unwrap();
     rival.send(&json!({"type": "register", "vault_id": "v"})).await;
     rival
 }
 
 #[tokio::test]
-async fn a_vault_that_answers_pings_keeps_its_name_against_other_addresses() {
+async fn a_vault_that_answers_pings_keeps_its_name() {
     let nodes = TestNode::cluster(2, &[]).await;
     let mut vault = vault_at(nodes[0].public, "/ws", "v").await;
     let others = async {
@@ -235,7 +226,7 @@ async fn a_vault_that_answers_pings_keeps_its_name_against_other_addresses() {
 }
 
 #[tokio::test]
-async fn a_vault_whose_old_socket_is_dead_returns_from_another_address() {
+async fn a_vault_whose_old_socket_is_dead_gets_its_name_back() {
     let nodes = TestNode::cluster(2, &[]).await;
     // This client does not read, so it answers no ping.
     let _dead = vault_at(nodes[0].public, "/ws", "v").await;

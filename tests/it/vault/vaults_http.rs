@@ -44,10 +44,11 @@ async fn a_vault_that_polls_gets_requests_and_answers_them() {
     let envelope = agent.ask(VAULT, "req_b1").await;
     let polled = poll(node.public, 30_000, json!({})).await;
     assert_eq!(polled, json!({"messages": [envelope], "last_message_id": "req_b1"}));
-    let answer = respond_body(VAULT, SEED, "req_b1");
+    let mut answer = respond_body(VAULT, SEED, "req_b1");
     let replied = post(node.public, "/relay/respond", &answer).await;
     assert_eq!(replied.expect(200), json!({"success": true, "request_id": "req_b1"}));
-    assert_eq!(agent.expect("response").await, answer, "the proof travels with the answer");
+    answer.as_object_mut().unwrap().retain(|name, _| !["signing_public_key", "nonce", "signature"].contains(&&**name));
+    assert_eq!(agent.expect("response").await, answer, "with the proof, the agent could act as the vault");
     assert_eq!(get(node.public, "/relay/response/req_b1").await.expect(200), answer);
 }
 

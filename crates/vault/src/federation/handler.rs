@@ -11,7 +11,8 @@ use crate::state::VaultState;
 use crate::tickets::Tickets;
 use waystation_cluster::convert;
 use waystation_cluster::federation_api::{Caller, ClusterName, FederationHandler};
-use waystation_cluster::proto::{self, Deliver, frame::Body};
+use waystation_cluster::links::pending_requests::busy;
+use waystation_cluster::proto::{self, Deliver, Done, ForwardAnswer, frame::Body, reply};
 use waystation_cluster::remote::Remote;
 use waystation_domain::clock::Millis;
 use waystation_domain::ids::{RequestId, StoreId, VaultId};
@@ -23,7 +24,8 @@ use super::is_not_connected;
 
 /// A federated cluster's report on a request.
 enum Outcome {
-    Accepted(Option<u32>),
+    /// With what the vault's rate limit still allows, and the tickets that come back.
+    Accepted(Option<u32>, Option<proto::Tickets>),
     Refused(proto::Refused),
     Answer(Utf8Bytes),
 }
@@ -34,6 +36,8 @@ impl FederationHandler for Parts {
         let pairing = self.pairing.clone();
         match body {
             Body::Deliver(deliver) => self.receive_request(caller, *deliver),
+            Body::ForwardAnswer(offer) => self.receive_offer(caller, ask, offer),
+            Body::Find(_) => self.receive_recall(caller, ask),
             Body::VaultRank(report) => self.receive_rank(caller, report),
             Body::VaultTombstones(list) => self.receive_tombstones(list),
             Body::Locate(locate) => {
@@ -60,7 +64,8 @@ impl FederationHandler for Parts {
     fn cluster_frame(&self, cluster: &ClusterName, _: Option<StoreId>, body: Body) {
         let (vault, request, id, outcome) = match body {
             Body::Accepted(accepted) => {
-                (accepted.vault_id, accepted.request_id, accepted.record_id, Outcome::Accepted(accepted.remaining))
+                let outcome = Outcome::Accepted(accepted.remaining, accepted.tickets);
+                (accepted.vault_id, accepted.request_id, accepted.record_id, outcome)
             }
             Body::Refused(refused) => {
                 (refused.vault_id.clone(), refused.request_id.clone(), refused.record_id, Outcome::Refused(refused))
@@ -86,7 +91,13 @@ impl FederationHandler for Parts {
             let was_sent = state.was_sent_to(&request, id, cluster);
             match outcome {
                 _ if !was_sent => {}
-                Outcome::Accepted(remaining) => state.handle_accepted(&request, id, remaining, context),
+                Outcome::Accepted(remaining, tickets) => {
+                    state.handle_accepted(&request, id, remaining, context);
+                    if let Some(tickets) = &tickets {
+                        let from = Remote::Cluster(cluster.clone());
+                        state.handle_tickets(&from, &request, id, &Tickets::decode(Some(tickets)), context);
+                    }
+                }
                 Outcome::Answer(answer) => state.handle_answer(&request, id, answer, context),
                 Outcome::Refused(refused) => {
                     if is_not_connected(&refused) {
@@ -147,6 +158,23 @@ impl Parts {
             return refuse(&Refusal::Full);
         }
         self.vaults.with(vault.as_str(), |state, context| state.handle_federated_request(&from, received, context));
+    }
+
+    /// A vault has answered in a calling cluster, which does not have the request or cannot tell who waits for it.
+    fn receive_offer(&self, caller: Caller, ask: u64, offer: ForwardAnswer) {
+        let Some(frame) = frames::text(offer.frame.clone()).filter(is_response) else {
+            self.drop_message("malformed_frame");
+            return self.context.federation.reply(caller, ask, reply::Body::Failed("no response".to_owned()));
+        };
+        let offer = ForwardAnswer { frame: frame.into(), ..offer };
+        let vaults = self.vaults.clone();
+        self.context.spawn(async move {
+            let replies = vaults.offer_in_cluster(&offer).await;
+            let done = Done { yes: replies.is_known, count: u64::from(replies.is_settled) };
+            // The caller asks a busy cluster again.
+            let reply = if replies.is_silent && !replies.is_known { busy() } else { reply::Body::Done(done) };
+            vaults.context.federation.reply(caller, ask, reply);
+        });
     }
 
     fn drop_message(&self, reason: &'static str) {

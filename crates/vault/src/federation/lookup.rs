@@ -75,6 +75,7 @@ impl Federation {
         let ask = |cluster: ClusterName| async move {
             let principal = Principal::vault(vault.as_str());
             let permits = self.queries.of(&cluster);
+            self.cluster.federation.await_link(&cluster).await;
             (self.cluster.federation.locate(&cluster, &principal, &permits).await, cluster)
         };
         let mut asked: FuturesUnordered<_> = clusters.into_iter().map(ask).collect();

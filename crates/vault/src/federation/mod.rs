@@ -7,6 +7,7 @@
 //! | `handler` | requests of callers, and outcomes of requests that were sent to federated clusters |
 //! | `lookup` | looks up a vault in federated clusters, and answers the lookups of callers |
 //! | `moves` | reports of sessions that begin and end, by which requests follow a vault to another cluster |
+//! | `recall` | returns the requests of a link that is about to end |
 //! | `quota` | memory quota for the requests of calling clusters |
 //! | `claims` | pairing claims that are forwarded to the cluster of their vault |
 
@@ -15,6 +16,7 @@ mod handler;
 mod lookup;
 mod moves;
 mod quota;
+mod recall;
 
 use std::sync::Arc;
 

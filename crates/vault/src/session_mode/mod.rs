@@ -11,8 +11,8 @@
 //! Nobody authenticates here, so:
 //! - a name that a key owns is never served: it cannot be registered or paired with, and registrations of it end when a
 //!   key is bound to it. The names are principals of a kind of their own, so signed requests never come here;
-//! - a name is refused while a socket from another address has it and answers pings. Of several sockets from one
-//!   address, the newest gets new pairs, and the others keep their sessions;
+//! - a name is refused while another socket has it and answers pings, whatever their addresses: behind a proxy, all
+//!   clients have the same. If two have it after a split, the newer gets new pairs, and the older keeps its sessions;
 //! - a session id is 128 random bits, and a frame of a session is accepted only from the socket or node that has the
 //!   session's endpoint;
 //! - nothing is stored: a session ends when its vault disconnects, when a node of it dies, and when a message between

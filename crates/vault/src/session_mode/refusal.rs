@@ -19,7 +19,7 @@ pub enum Refusal {
     /// A key owns the name.
     #[error("vault_id belongs to a key: use signed registration and requests")]
     HasKey,
-    /// A vault at another address is connected under the name.
+    /// Another vault is connected under the name.
     #[error("vault_id is in use by a vault that is still connected")]
     InUse,
     #[error("vault_id too long (max {MAX_ID_BYTES} bytes)")]

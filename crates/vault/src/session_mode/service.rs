@@ -29,7 +29,7 @@ const BINDING_TIMEOUT: Duration = Duration::from_secs(4);
 /// The delay between two attempts.
 const BINDING_RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// How long a registration waits for the sockets of other addresses to close. The edge closes one that has not answered
+/// How long a registration waits for the other sockets with its name to close. The edge closes one that has not answered
 /// a ping for five seconds, and checks that once a second.
 const RIVAL_TIMEOUT: Duration = Duration::from_secs(8);
 
@@ -147,22 +147,22 @@ impl SessionMode {
         tokio::time::timeout(BINDING_TIMEOUT, asking).await.ok()
     }
 
-    /// Waits until no socket from another address has the name. Fails if one stays open, and so answers pings.
-    pub async fn await_name(self: &Arc<Self>, vault: &VaultId, address: AddressKey) -> Result<(), Refusal> {
-        let probe = SessionProbe { vault_id: vault.to_string(), address: address.to_string() };
+    /// Waits until no other socket than `own` has the name. Fails if one stays open, and so answers pings.
+    pub async fn await_name(self: &Arc<Self>, vault: &VaultId, own: u64) -> Result<(), Refusal> {
+        let probe = SessionProbe { vault_id: vault.to_string() };
         let deadline = time::monotonic().plus(RIVAL_TIMEOUT);
         loop {
             let is_last = time::monotonic() >= deadline;
-            match self.probe_rivals(&probe).await {
+            match self.probe_rivals(&probe, own).await {
                 Err(_) if !is_last => tokio::time::sleep(RIVAL_INTERVAL).await,
                 outcome => return outcome,
             }
         }
     }
 
-    /// Fails if a socket from another address has the name, here or at the node of its newest registration.
-    async fn probe_rivals(self: &Arc<Self>, probe: &SessionProbe) -> Result<(), Refusal> {
-        if self.handle_probe(probe).yes {
+    /// Fails if another socket than `own` has the name, here or at the node of its newest registration.
+    async fn probe_rivals(self: &Arc<Self>, probe: &SessionProbe, own: u64) -> Result<(), Refusal> {
+        if self.with(|table, _| table.vaults.probe_rivals(&probe.vault_id, Some(own))) {
             return Err(Refusal::InUse);
         }
         let cluster = &self.context.cluster;
@@ -179,7 +179,7 @@ impl SessionMode {
     }
 
     pub fn handle_probe(self: &Arc<Self>, probe: &SessionProbe) -> Done {
-        Done { yes: self.with(|table, _| table.vaults.probe_rivals(&probe.vault_id, &probe.address)), count: 0 }
+        Done { yes: self.with(|table, _| table.vaults.probe_rivals(&probe.vault_id, None)), count: 0 }
     }
 
     /// An epoch for a new registration of `vault`, newer than any known one. Fails if a key owns the name.

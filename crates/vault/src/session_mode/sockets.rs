@@ -164,14 +164,14 @@ impl VaultRegistration {
         let vault = VaultId::from(&*vault);
         self.was_tried.store(true, Ordering::Relaxed);
         self.mode.with(|table, context| {
-            table.vaults.begin_registration(self.socket, &vault, address, &self.outbox, context);
+            table.vaults.begin_registration(self.socket, &vault, &self.outbox, context);
         });
-        Step::Wait(Box::pin(self.clone().complete_registration(vault, address)))
+        Step::Wait(Box::pin(self.clone().complete_registration(vault)))
     }
 
-    async fn complete_registration(self: Arc<Self>, vault: VaultId, address: AddressKey) {
+    async fn complete_registration(self: Arc<Self>, vault: VaultId) {
         let mode = &self.mode;
-        match self.take_name(&vault, address).await {
+        match self.take_name(&vault).await {
             Ok(()) => {}
             // A key owns the name: ends this registration and all others of that name without a key.
             Err(Refusal::HasKey) => mode.with(|table, context| table.vaults.key_bound(vault.as_str(), context)),
@@ -188,12 +188,12 @@ impl VaultRegistration {
         }
     }
 
-    async fn take_name(&self, vault: &VaultId, address: AddressKey) -> Result<(), Refusal> {
-        self.mode.await_name(vault, address).await?;
+    async fn take_name(&self, vault: &VaultId) -> Result<(), Refusal> {
+        self.mode.await_name(vault, self.socket).await?;
         let epoch = self.mode.new_epoch(vault).await?;
         self.mode.with(|table, context| {
             // Another client may have waited for the name too.
-            if table.vaults.probe_rivals(vault.as_str(), &address.to_string()) {
+            if table.vaults.probe_rivals(vault.as_str(), Some(self.socket)) {
                 return Err(Refusal::InUse);
             }
             table.vaults.complete_registration(self.socket, epoch, context);

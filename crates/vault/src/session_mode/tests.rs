@@ -14,15 +14,11 @@ use super::messages::{Outcome, SessionMessage, Side};
 use super::refusal::Refusal;
 use super::table::{Context, Effect, Table};
 use super::vaults::{MAX_PENDING, MAX_SESSIONS};
-use waystation_domain::address::AddressKey;
 use waystation_domain::clock::{Epoch, Millis};
 use waystation_domain::ids::{Generation, NodeRun};
 use waystation_observe::metrics::{Metrics, Reason};
 use waystation_runtime::outbox::{Next, Outbox, Outgoing};
 use waystation_wire::dcp::session::{self, SessionId};
-
-/// The address of all vaults.
-const ADDRESS: AddressKey = AddressKey::OVERFLOW;
 
 fn run(node: usize) -> NodeRun {
     NodeRun { node: format!("node-{node}").parse().unwrap(), generation: Generation(1) }
@@ -93,9 +89,7 @@ impl Network {
         let outbox = Outbox::new(1 << 20);
         self.epoch += 1;
         let epoch = Epoch(self.epoch);
-        self.on(node, |table, context| {
-            table.vaults.begin_registration(socket, &vault.into(), ADDRESS, &outbox, context)
-        });
+        self.on(node, |table, context| table.vaults.begin_registration(socket, &vault.into(), &outbox, context));
         self.on(node, |table, context| table.vaults.complete_registration(socket, epoch, context));
         outbox
     }
@@ -332,7 +326,7 @@ fn a_vault_has_a_limit_of_sessions() {
 fn a_key_that_is_bound_ends_all_registrations_without_a_key() {
     let (mut net, vault, agent) = paired();
     let checked = Outbox::new(1 << 20);
-    net.on(0, |table, context| table.vaults.begin_registration(8, &"v".into(), ADDRESS, &checked, context));
+    net.on(0, |table, context| table.vaults.begin_registration(8, &"v".into(), &checked, context));
     net.on(0, |table, context| table.vaults.key_bound("v", context));
     net.on(0, |table, context| table.vaults.complete_registration(8, Epoch(9), context));
     net.settle();

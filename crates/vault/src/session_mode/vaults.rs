@@ -8,7 +8,6 @@ use tokio_tungstenite::tungstenite::Utf8Bytes;
 
 use crate::limit::VaultLimit;
 use crate::refusal::{Limit, Refusal as RequestRefusal};
-use waystation_domain::address::AddressKey;
 use waystation_domain::clock::Epoch;
 use waystation_domain::ids::{NodeRun, VaultId};
 use waystation_runtime::outbox::Outbox;
@@ -55,7 +54,6 @@ impl Limits {
 #[derive(Debug)]
 struct Socket {
     vault: VaultId,
-    address: AddressKey,
     outbox: Outbox,
     epoch: Option<Epoch>,
     sessions: HashSet<SessionId>,
@@ -74,26 +72,13 @@ struct Endpoint {
 impl VaultEndpoints {
     /// Starts the registration of a socket for `vault`. It is entered before the name is checked, so that it is removed
     /// if a key is bound to the name meanwhile.
-    pub fn begin_registration(
-        &mut self,
-        socket: u64,
-        vault: &VaultId,
-        address: AddressKey,
-        outbox: &Outbox,
-        context: &mut Context<'_>,
-    ) {
+    pub fn begin_registration(&mut self, socket: u64, vault: &VaultId, outbox: &Outbox, context: &mut Context<'_>) {
         if self.sockets.get(&socket).is_some_and(|known| known.vault == *vault) {
             return;
         }
         self.unregister(socket, reason::VAULT_GONE, context);
-        let entry = Socket {
-            vault: vault.clone(),
-            address,
-            outbox: outbox.clone(),
-            epoch: None,
-            sessions: HashSet::new(),
-            pending: 0,
-        };
+        let entry =
+            Socket { vault: vault.clone(), outbox: outbox.clone(), epoch: None, sessions: HashSet::new(), pending: 0 };
         self.sockets.insert(socket, entry);
         self.by_vault.entry(vault.clone()).or_default().insert(0, socket);
     }
@@ -114,14 +99,13 @@ impl VaultEndpoints {
         context.effects.push_back(Effect::HoldPresence(vault, newest));
     }
 
-    /// Pings the open sockets that have registered `vault` from another address than this one, so that dead ones are
-    /// closed. Returns whether there are any.
-    pub fn probe_rivals(&self, vault: &str, address: &str) -> bool {
-        let sockets = self.by_vault.get(vault).into_iter().flatten().filter_map(|socket| self.sockets.get(socket));
+    /// Pings the open sockets that have registered `vault`, apart from `own`, so that dead ones are closed. Returns
+    /// whether there are any.
+    pub fn probe_rivals(&self, vault: &str, own: Option<u64>) -> bool {
         let mut is_in_use = false;
-        for entry in sockets.filter(|entry| entry.epoch.is_some() && !entry.outbox.is_closed()) {
-            if entry.address.to_string() != address {
-                entry.outbox.probe();
+        for (number, _, outbox) in self.registered_as(vault) {
+            if Some(number) != own && !outbox.is_closed() {
+                outbox.probe();
                 is_in_use = true;
             }
         }

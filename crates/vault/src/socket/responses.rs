@@ -5,6 +5,8 @@ use std::sync::Arc;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
 use super::VaultSocket;
+use crate::answers::NotTaken;
+use crate::frames;
 use crate::refusal::Limit;
 use crate::state::{AnswerVerdict, Context, VaultState};
 use waystation_domain::clock::Millis;
@@ -14,6 +16,7 @@ use waystation_runtime::budget::Direction;
 use waystation_runtime::protocol::Step;
 use waystation_wire::dcp::fields::Fields;
 use waystation_wire::dcp::frame::{self, Frame};
+use waystation_wire::dcp::registration::{has_proof, without_proof};
 
 impl VaultSocket {
     pub(super) fn response(self: &Arc<Self>, payload: &str) -> Step {
@@ -24,7 +27,12 @@ impl VaultSocket {
             self.send_error("RELAY_INVALID_ENVELOPE", "Invalid response envelope");
             return Step::Continue;
         };
-        self.answer(&request, payload)
+        // A vault that polls too may write all its responses alike.
+        let vault = self.vault.lock().clone();
+        match fields.as_ref().zip(vault).filter(|(fields, vault)| has_proof(fields, vault.as_str())) {
+            Some((fields, _)) => self.answer(&request, &without_proof(fields)),
+            None => self.answer(&request, payload),
+        }
     }
 
     /// Handles a valid response to the request of this id.
@@ -33,7 +41,7 @@ impl VaultSocket {
         let now = time::now();
         let answer = frame::write("response", payload, now);
         let Some(vault) = self.vault.lock().clone() else {
-            self.acknowledge(&request, false, now);
+            self.acknowledge(&request, Err(NotTaken::Unknown), now);
             return Step::Continue;
         };
         if self.parts.flow_control.try_pass(&vault, &request, answer.len()) {
@@ -56,18 +64,18 @@ impl VaultSocket {
         };
         let vaults = &self.parts.vaults;
         match vaults.get(vault.as_str()).and_then(|state| vaults.run(&state, now, handle)) {
-            Some(AnswerVerdict::Stored) => self.acknowledge(&request, true, now),
+            Some(AnswerVerdict::Stored) => self.acknowledge(&request, Ok(()), now),
             Some(AnswerVerdict::Stray) => {
-                self.acknowledge(&request, true, now);
-                self.parts.answers.forward_stray(vault, request, answer);
+                self.acknowledge(&request, Ok(()), now);
+                vaults.offer_stray(frames::offer(&vault, &request, &answer));
             }
             // Another key owns the vault's name now.
-            None => self.acknowledge(&request, false, now),
+            None => self.acknowledge(&request, Err(NotTaken::Unknown), now),
             Some(verdict) => {
                 let socket = self.clone();
                 return Step::Wait(Box::pin(async move {
-                    let is_stored = socket.parts.answers.route(&vault, &request, answer, verdict).await;
-                    socket.acknowledge(&request, is_stored, time::now());
+                    let taken = socket.parts.answers.route(&vault, &request, answer, verdict).await;
+                    socket.acknowledge(&request, taken, time::now());
                 }));
             }
         }
@@ -91,10 +99,10 @@ impl VaultSocket {
     }
 
     /// Tells the vault whether its answer is stored.
-    fn acknowledge(&self, request: &RequestId, is_stored: bool, now: Millis) {
-        match is_stored {
-            true => self.outbox.acknowledge(frame::stored(request.as_str(), now)).unwrap_or_default(),
-            false => self.send_error("RELAY_UNAUTHORIZED", "Not the owner of this request"),
+    fn acknowledge(&self, request: &RequestId, taken: Result<(), NotTaken>, now: Millis) {
+        match taken {
+            Ok(()) => self.outbox.acknowledge(frame::stored(request.as_str(), now)).unwrap_or_default(),
+            Err(why) => self.send_error(why.code(), &why.to_string()),
         }
     }
 }

@@ -122,15 +122,19 @@ impl VaultState {
         self.route_requests(context);
     }
 
-    /// This node is stopping: `node` takes over the records for which agents may still poll.
-    pub fn hand_over(&mut self, node: &Remote, context: &mut Context<'_>) {
-        self.send_tombstones(node, context);
+    /// This node is stopping: one of `successors` takes over the records for which agents may still poll, and routes
+    /// the open ones anew. That is the first one, unless another has a copy of the request, which lacks its tickets.
+    pub fn hand_over(&mut self, successors: &[Remote], context: &mut Context<'_>) {
+        let Some(first) = successors.first() else { return };
+        self.send_tombstones(first, context);
         for record in self.records.iter_mut() {
             let unattended = record.accepted && matches!(record.origin, Origin::Local(Waiter::Nobody));
             if !record.is_open() || unattended {
+                let node = successors.iter().find(|node| record.replicas.contains(node)).unwrap_or(first);
                 let tickets = record.tickets.take();
                 let mut body = frames::replicate(&self.vault, record, &tickets, context.me);
                 body.origin_node.clear();
+                body.home_node.clear();
                 context.effects.push(Effect::SendFrame(node.clone(), Body::Deliver(Box::new(body))));
             }
         }

@@ -23,6 +23,7 @@
 //! | `located`, `answer_not_found`, `outranked`, `node_lost`, `link_up`, `send_failed`, `timer` | `routing` |
 //! | `federated_request`, `federation_lookup`, `federation_notice` | `federation` |
 //! | `rank_in` and `gone_from` of other clusters | `moves` |
+//! | `recall` of another node | `recall` |
 //! | `tickets` of another node | `at_most_once` |
 //! | `tombstones` of another node | `tombstones` |
 
@@ -31,6 +32,7 @@ mod federation;
 mod handover;
 mod moves;
 mod outcomes;
+mod recall;
 mod records;
 mod requests;
 mod routing;
@@ -87,6 +89,8 @@ pub enum Effect {
     RecordTimeout(ClusterName),
     /// Ask every node for a kept answer to this request, then call [`VaultState::handle_answer_not_found`].
     FindAnswer(RequestId, RecordId),
+    /// Offer this answer to the federated clusters, because the link by which its request came has ended.
+    OfferAnswer(RequestId, RecordId),
     /// Tell the presence owners that this node holds the vault.
     HoldPresence(Epoch, Liveness),
     /// Tell the presence owners that this node no longer holds the vault.
@@ -122,6 +126,8 @@ pub struct Bounds {
 pub trait Topology {
     fn is_alone(&self) -> bool;
     fn is_federated(&self) -> bool;
+    /// Whether this node is about to exit, so that it must neither take tickets nor have them returned to it.
+    fn is_leaving(&self) -> bool;
 }
 
 /// The environment of every call: clocks, this node, limits, metrics, and the list to which effects are added.

@@ -177,6 +177,24 @@ impl VaultState {
         }
     }
 
+    /// The vault's home has not taken an answer, or does not reply. Stores it in the open request of that id, wherever
+    /// that was sent, because the vault will not give it again.
+    pub fn take_answer(&mut self, request: &RequestId, answer: Utf8Bytes, context: &mut Context<'_>) -> AnswerVerdict {
+        let verdict = self.handle_vault_answer(request, answer.clone(), context);
+        if matches!(verdict, AnswerVerdict::Stored | AnswerVerdict::Stray) {
+            return verdict;
+        }
+        let first = self.records.named(request).min_by_key(|record| (!record.is_open(), record.order));
+        let Some(id) = first.map(|record| record.id) else { return AnswerVerdict::Unknown };
+        let Some(record) = self.records.get_mut(request, id).filter(|record| record.is_open()) else {
+            return AnswerVerdict::Stray;
+        };
+        // This makes the home a previous node, which is told of the answer.
+        record.set_location(Location::Unknown);
+        self.store_answer(request, id, answer, context);
+        AnswerVerdict::Stored
+    }
+
     /// The vault has answered a request with more bytes than a message may have. Gives the request up: if the vault got
     /// it again, it would give the same answer.
     pub fn handle_oversized_answer(&mut self, request: &RequestId, context: &mut Context<'_>) {
@@ -245,6 +263,9 @@ impl VaultState {
             metrics.latency.observe(context.monotonic.since(record.received_at).as_secs_f64());
         }
         send_to_all(record, context, || frames::answer(&self.vault, request, id, &answer));
+        if record.from_federation && matches!(record.origin, Origin::Local(_)) && record.replicas.is_empty() {
+            context.effects.push(Effect::OfferAnswer(request.clone(), id));
+        }
         record.answer = Some(answer);
         record.replicas.clear();
         context.effects.push(Effect::KeepAnswer(record.request.clone(), id, record.expires));

@@ -96,7 +96,7 @@ impl VaultState {
                     }
                 }
             }
-            _ if !self.is_home() => {
+            _ if !self.is_home() || context.topology.is_leaving() => {
                 let body = frames::not_here(&self.vault, &request, id, &received.tickets);
                 context.effects.push(Effect::SendFrame(from.clone(), body));
                 if self.records.get(&request, id).is_some_and(|known| known.is_located_at(from)) {
@@ -139,6 +139,9 @@ impl VaultState {
     pub(super) fn route_request(&mut self, request: &RequestId, id: RecordId, context: &mut Context<'_>) {
         if self.delivers_here() {
             return self.admit(request, id, context);
+        }
+        if context.topology.is_leaving() {
+            return;
         }
         match self.route.clone() {
             Route::At(node, _) if self.is_stale(&node, context.monotonic) => {

@@ -7,10 +7,9 @@
 use std::time::Duration;
 
 use crate::frames;
-use crate::record::{Location, Origin, Record};
+use crate::record::{Location, Record};
 use crate::refusal::Refusal;
 use crate::tickets::Tickets;
-use crate::waiter::Waiter;
 use waystation_cluster::proto;
 use waystation_cluster::remote::Remote;
 use waystation_domain::clock::{Epoch, Millis};
@@ -140,13 +139,7 @@ impl VaultState {
     /// A node has left the view. If it was the origin of a request, a replica becomes the origin. Requests sent to it
     /// wait for their vault to reconnect.
     pub fn handle_node_lost(&mut self, run: &Remote, context: &mut Context<'_>) {
-        for record in self.records.iter_mut() {
-            record.replicas.retain(|replica| replica != run);
-            if record.has_origin(run) {
-                let successor = if record.is_open() { record.replicas.pop() } else { None };
-                record.origin = successor.map_or(Origin::Local(Waiter::Nobody), Origin::Remote);
-            }
-        }
+        self.records.iter_mut().for_each(|record| record.stop_telling(run));
         let was_there = self.recall_from(run);
         self.records.iter_mut().for_each(|record| record.previous_nodes.retain(|previous| previous != run));
         if was_there {

@@ -47,8 +47,8 @@ impl VaultState {
         }
     }
 
-    /// This node stops now: refuses all open requests, so that their agents know. Calling clusters notice the closed
-    /// link instead, and ask another node.
+    /// This node stops now: refuses all open requests, so that their agents know. Calling clusters recall theirs
+    /// instead, and ask another node.
     pub fn abandon(&mut self, context: &mut Context<'_>) {
         for (request, id) in self.open_requests(|record| !record.is_from_caller()) {
             self.give_up(&request, id, &Refusal::Unavailable, context);

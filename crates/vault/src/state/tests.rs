@@ -1,6 +1,6 @@
 //! Tests of the state machine: examples on one node ([`origin`], [`home`]), between nodes ([`forwarding`], [`moves`],
-//! [`double_delivery`], [`failures`]) and between clusters ([`federation`]), while a node drains ([`drain`]), of
-//! requests to sign ([`at_most_once`]), and random runs ([`model`]).
+//! [`double_delivery`], [`failures`]) and between clusters ([`federation`]), while a node drains ([`drain`],
+//! [`recall`]), of requests to sign ([`at_most_once`]), and random runs ([`model`]).
 
 mod at_most_once;
 mod cluster;
@@ -14,4 +14,5 @@ mod model;
 mod moves;
 mod origin;
 mod pair;
+mod recall;
 mod support;

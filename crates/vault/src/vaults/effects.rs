@@ -3,9 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use crate::frames;
 use crate::state::{Bounds, Context, Effect, Topology, VaultState};
 use waystation_cluster::index::Topic;
 use waystation_cluster::links::LinkRefused;
+use waystation_cluster::proto::ForwardAnswer;
 use waystation_cluster::remote::Remote;
 use waystation_domain::clock::Millis;
 use waystation_domain::principal::Principal;
@@ -23,6 +25,10 @@ impl Topology for Vaults {
 
     fn is_federated(&self) -> bool {
         self.context.cluster.federation.is_federated()
+    }
+
+    fn is_leaving(&self) -> bool {
+        self.context.is_leaving.load(Ordering::Relaxed)
     }
 }
 
@@ -81,6 +87,12 @@ impl Vaults {
             Effect::AskFederation => context.spawn(self.clone().ask_federation(vault.clone())),
             Effect::RecordTimeout(cluster) => context.federation.record_timeout(&cluster),
             Effect::FindAnswer(request, id) => context.spawn(self.clone().find_answer(vault.clone(), request, id)),
+            Effect::OfferAnswer(request, id) => {
+                if let Some(answer) = state.kept_answer(&request, id) {
+                    let offer = frames::offer(vault, &request, answer);
+                    self.offer_stray(ForwardAnswer { record_id: frames::id_bits(id), ..offer });
+                }
+            }
             Effect::SetTimer(after) => {
                 let (this, vault) = (self.clone(), vault.clone());
                 context.spawn(async move {

@@ -171,6 +171,8 @@ impl Cluster {
             Effect::RetryFrame(..) => {}
             // This one is only counted.
             Effect::RecordTimeout(_) => {}
+            // Requests must end without this shortcut too.
+            Effect::OfferAnswer(..) => {}
             Effect::AskFederation => self.tasks.push(Task::AskFederation { node: at }),
             Effect::LocateVault { anew } => self.tasks.push(Task::Locate { node: at, anew }),
             Effect::FindAnswer(request, id) => self.find(at, request, id),

@@ -290,7 +290,7 @@ fn a_node_that_stops_refuses_awaited_requests_and_hands_over_those_that_are_poll
     node.answer("answered", "done");
     agent.received();
     let mut successor = Node::new(1);
-    let effects = node.call(|state, context| state.hand_over(&remote(1), context));
+    let effects = node.call(|state, context| state.hand_over(&[remote(1)], context));
     carry(&mut [&mut node, &mut successor], 0, effects);
     let known = ["awaited", "answered", "posted"].map(|name| successor.state.is_known(&name.into(), agent.id(name)));
     assert_eq!(known, [false, true, true]);

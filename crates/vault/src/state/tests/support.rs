@@ -64,6 +64,7 @@ pub fn number_of(run: &NodeRun) -> usize {
 struct FixedTopology {
     alone: bool,
     federated: bool,
+    leaving: bool,
 }
 
 impl Topology for FixedTopology {
@@ -73,6 +74,10 @@ impl Topology for FixedTopology {
 
     fn is_federated(&self) -> bool {
         self.federated
+    }
+
+    fn is_leaving(&self) -> bool {
+        self.leaving
     }
 }
 
@@ -86,6 +91,7 @@ pub struct Node {
     pub pauses: u64,
     pub alone: bool,
     pub federated: bool,
+    pub leaving: bool,
     /// The monotonic clock.
     pub now: Millis,
     /// How far the wall clock is ahead of that, in milliseconds.
@@ -109,6 +115,7 @@ impl Node {
             pauses: 0,
             alone: false,
             federated: false,
+            leaving: false,
             now: START,
             wall_clock_lead: 0,
         }
@@ -127,7 +134,7 @@ impl Node {
             monotonic: self.now,
             me: &self.run,
             pauses: self.pauses,
-            topology: &FixedTopology { alone: self.alone, federated: self.federated },
+            topology: &FixedTopology { alone: self.alone, federated: self.federated, leaving: self.leaving },
             bounds: self.bounds,
             usage: &self.usage,
             metrics: &self.metrics,

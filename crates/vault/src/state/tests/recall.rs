@@ -1,0 +1,71 @@
+//! Tests of the tickets and answers of requests whose node or link is about to go.
+
+use super::pair::*;
+use super::support::*;
+use crate::frames;
+use crate::record::Record;
+use crate::state::Effect;
+use crate::tickets::Tickets;
+use waystation_cluster::federation_api::Caller;
+use waystation_cluster::proto::frame::Body;
+use waystation_cluster::remote::Remote;
+
+const CALLER: Remote = Remote::Caller(Caller(1));
+
+/// A node to which a calling cluster has sent the request `r1` to sign.
+fn receive(node: &mut Node, agent: &Agent) -> Vec<Effect> {
+    let record = Record::new(agent.request_to_sign("r1"), START);
+    let Body::Deliver(mut deliver) = frames::deliver(&VAULT.into(), &record, &record.tickets) else { unreachable!() };
+    deliver.crossings = 1;
+    let received = frames::record_from(*deliver, &CALLER).unwrap();
+    node.call(|state, context| state.handle_federated_request(&CALLER, received, context))
+}
+
+fn recall(node: &mut Node, agent: &Agent) -> Vec<Effect> {
+    node.call(|state, context| state.handle_recall(&CALLER, &"r1".into(), agent.id("r1"), context))
+}
+
+/// Whether a frame takes an unused ticket to `to`.
+fn returns_ticket(effects: &[Effect], to: &Remote) -> bool {
+    effects.iter().any(|effect| {
+        let tickets = match effect {
+            Effect::SendFrame(node, Body::Accepted(frame)) if node == to => frame.tickets.as_ref(),
+            Effect::SendFrame(node, Body::Refused(frame)) if node == to => frame.tickets.as_ref(),
+            _ => None,
+        };
+        Tickets::decode(tickets).holds_any()
+    })
+}
+
+#[test]
+fn a_request_that_still_looks_for_its_vault_goes_back_with_its_ticket() {
+    let mut node = Node::new(0);
+    let agent = Agent::new(1);
+    receive(&mut node, &agent);
+    assert!(returns_ticket(&recall(&mut node, &agent), &CALLER));
+    assert_eq!(node.counters(), [0; 5]);
+}
+
+#[test]
+fn the_answer_to_a_recalled_request_is_offered_to_the_other_clusters() {
+    let Pair { mut home, vault, agent, .. } = Pair::new();
+    receive(&mut home, &agent);
+    assert_eq!(vault.received().len(), 1);
+    assert!(!returns_ticket(&recall(&mut home, &agent), &CALLER), "the delivery has used it");
+    let (_, effects) = home.answer("r1", "signed");
+    assert!(effects.contains(&Effect::OfferAnswer("r1".into(), agent.id("r1"))), "{effects:?}");
+}
+
+#[test]
+fn a_node_that_leaves_takes_no_ticket_and_sends_none_that_could_come_back() {
+    let mut pair = Pair::with(&["r0"]);
+    pair.vault.received();
+    pair.home.leaving = true;
+    let sent = pair.origin.submit(pair.agent.request_to_sign("r1"));
+    let Some(Effect::SendFrame(_, deliver)) = sent.into_iter().last() else { panic!("nothing was sent") };
+    assert!(returns_ticket(&pair.home.call(handle_frame(&remote(0), deliver)), &remote(0)));
+    assert!(pair.vault.received().is_empty());
+    pair.origin.leaving = true;
+    let effects = pair.origin.submit(pair.agent.request_to_sign("r2"));
+    assert!(!effects.iter().any(|effect| matches!(effect, Effect::SendFrame(..))), "{effects:?}");
+}
