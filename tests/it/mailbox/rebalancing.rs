@@ -5,13 +5,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::FutureExt;
 use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
 use waystation::cluster::proto::{MailMoveOutcome, MailMoved, frame::Body};
 use waystation::domain::mailbox::MailboxKey;
 
 use crate::support::application::{Application, handshake};
 use crate::support::cluster::{all_meet, all_settle, heal, kill, split};
 use crate::support::federation::two_clusters;
-use crate::support::intercept::{Verdict, mailbox_frames, next_move, tell_time};
+use crate::support::intercept::{Verdict, mailbox_frames, next_move, pages, tell_time};
 use crate::support::metrics::count;
 use crate::support::offload::{
     BLOBS_KEPT, BODY, HUGE_STORAGE, NO_REBALANCING, STORAGE, THRESHOLD, ZERO_THRESHOLD, acknowledge, blobs, fill,
@@ -100,6 +101,39 @@ async fn later_blobs_are_delivered_while_the_node_with_the_earlier_ones_is_away(
     for number in 0..moved {
         recipient.expect_blob(&[number; BODY]).await;
     }
+}
+
+#[tokio::test]
+async fn a_small_blob_that_moves_during_a_delivery_does_not_overtake_a_large_one_that_stays() {
+    // This is more than the threshold of either node, so the first must make room and the second has none for it.
+    const LARGE: usize = 120_000;
+    let nodes = TestNode::cluster(2, &[STORAGE, THRESHOLD]).await;
+    all_settle(&nodes).await;
+    let mut sender = TestMailbox::plain(nodes[0].public, &id('a')).await;
+    let mut store_pair = async |large: u8, moved: u64| {
+        let small = large + 1;
+        sender.store(&large.to_string(), &id('b'), &vec![large; LARGE]).await;
+        sender.store(&small.to_string(), &id('b'), &[small]).await;
+        until("the small blob has moved", || rebalanced(&nodes[0]) == moved).await;
+    };
+    store_pair(0, 1).await;
+
+    // The recipient's node reads its own page, and gets that of its neighbour only after the next pair.
+    let asked = CancellationToken::new();
+    let may_answer = CancellationToken::new();
+    let gate = (asked.clone(), may_answer.clone());
+    pages(&nodes[1], move |_| {
+        gate.0.cancel();
+        gate.1.clone().cancelled_owned().boxed()
+    });
+    let mut recipient = TestMailbox::quiet(nodes[0].public, &id('b')).await;
+    asked.cancelled().await;
+    store_pair(2, 2).await;
+    may_answer.cancel();
+
+    // The first pair is not compared: if the neighbour is given up for a moment, it rightly delays nothing.
+    let numbers = read(&mut recipient, 4).await.into_iter().map(|(number, _)| number);
+    assert_eq!(Vec::from_iter(numbers.filter(|number| *number >= 2)), [2, 3]);
 }
 
 #[tokio::test]

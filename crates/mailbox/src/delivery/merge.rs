@@ -8,6 +8,7 @@ use waystation_store::{Page, PageLimit, StoredBlob};
 /// Merge of the pages that the holders of one mailbox returned.
 pub struct Merge {
     holders: Vec<Pages>,
+    has_followed_move: bool,
 }
 
 /// Pages of one holder.
@@ -25,7 +26,7 @@ impl Pages {
 
 impl Merge {
     pub fn new(holders: &[Holder]) -> Self {
-        Self { holders: holders.iter().copied().map(Pages::new).collect() }
+        Self { holders: holders.iter().copied().map(Pages::new).collect(), has_followed_move: false }
     }
 
     pub fn holders(&self) -> impl Iterator<Item = Holder> {
@@ -41,6 +42,30 @@ impl Merge {
     pub fn read_again(&mut self, holder: Holder) {
         self.leave_out(holder);
         self.holders.push(Pages::new(holder));
+    }
+
+    /// Like [`Merge::read_again`], for a holder to which blobs have moved.
+    pub fn follow_move(&mut self, target: Holder) {
+        self.has_followed_move = true;
+        self.read_again(target);
+    }
+
+    pub fn has_followed_move(&self) -> bool {
+        self.has_followed_move
+    }
+
+    /// Whether other holders have buffered blobs that would not wait for a further page of this one.
+    pub fn could_pass(&self, holder: Holder) -> bool {
+        let is_awaited = self.unfinished().any(|(other, _)| other == holder);
+        !is_awaited && self.holders.iter().any(|pages| pages.holder != holder && !pages.blobs.is_empty())
+    }
+
+    /// Records that a holder has blobs beyond its last page. Adds the holder if it is new.
+    pub fn expect_more(&mut self, holder: Holder) {
+        match self.holders.iter_mut().find(|pages| pages.holder == holder) {
+            Some(pages) => pages.more = true,
+            None => self.holders.push(Pages::new(holder)),
+        }
     }
 
     /// Returns the holders whose next page is needed.

@@ -316,7 +316,10 @@ impl Delivery {
             }
             let mut batch = merge.batch(PAGE);
             if batch.is_empty() {
-                break;
+                match merge.missing().next() {
+                    Some(_) => continue,
+                    None => break,
+                }
             }
             let bytes = read_ahead::size(batch.iter().map(|(_, blob)| blob));
             ahead.watch(merge, bytes, pin!(self.send_batch(to, &mut batch, Marks::Answered))).await?;

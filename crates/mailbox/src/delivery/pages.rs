@@ -3,6 +3,10 @@
 //! A moved blob is durable at its new holder, the *target*, before the old holder deletes it. A blob that is missing
 //! from a page of the old holder is therefore at the target already. So no blob is skipped as long as the target is
 //! read again after each page of the old holder. A holder that cannot be read delays no other.
+//!
+//! The target's page is then the later of the two, and a small blob moves even if a large one before it finds no room.
+//! The page may thus have a blob whose predecessor reached the old holder just after that holder's page. So while blobs
+//! are moving, a holder that has announced new ones is read on before the blobs of others pass the end of its page.
 
 use std::sync::Arc;
 
@@ -12,7 +16,7 @@ use super::merge::Merge;
 use super::read_ahead::{Fetched, ReadAhead, Source};
 use super::{Delivery, PAGE, Recipient, Stop};
 use crate::local_store::MAX_MOVES;
-use crate::session::{Holder, Holders, Location, Pulled};
+use crate::session::{Holder, Holders, Location, MailboxKind, Pulled};
 use waystation_cluster::proto::MailMove;
 use waystation_domain::ids::StoreId;
 
@@ -43,11 +47,12 @@ impl Delivery {
                 break;
             }
             for target in targets {
-                merge.read_again(target);
+                merge.follow_move(target);
                 ahead.blobs_moved_to(target);
             }
             targets = self.read_missing(to, merge, ahead).await?;
         }
+        expect_announced_blobs(to, merge);
         Ok(())
     }
 
@@ -125,5 +130,16 @@ impl Delivery {
         }
         self.leave_out(session, kind, holder);
         Ok(None)
+    }
+}
+
+/// Keeps moved blobs from overtaking those that a holder has announced since its last page. Without moves, such blobs
+/// are left to the next pass, so that a pass ends even if several holders are always busy.
+fn expect_announced_blobs(to: Recipient<'_>, merge: &mut Merge) {
+    let mut state = to.session.delivery.lock();
+    if to.kind == MailboxKind::Blobs && (merge.has_followed_move() || state.has_arrivals(to.kind)) {
+        for holder in state.take_announced(|holder| merge.could_pass(holder)) {
+            merge.expect_more(holder);
+        }
     }
 }

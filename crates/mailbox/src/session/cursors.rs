@@ -235,6 +235,33 @@ impl DeliveryState {
         self.take_if(kind, |_, cursor| cursor.is_target)
     }
 
+    /// Takes the holders among the `wanted` that have announced new blobs since they were last taken. The caller reads
+    /// on from its last page of each. Inline blobs are dropped, because these pages have them too.
+    pub fn take_announced(&mut self, wanted: impl Fn(Holder) -> bool) -> Holders {
+        let kind = MailboxKind::Blobs;
+        for (holder, _) in self.take_inline().0 {
+            self.interrupted(kind, holder);
+        }
+        let mut announced = Holders::new();
+        for holder in [Holder::Here].into_iter().chain((0..self.others.len()).map(Holder::other)) {
+            if wanted(holder)
+                && !self.is_backing_off(holder)
+                && let Some(cursor) = self.cursor_mut(kind, holder)
+                // Reading on would not do for a holder that must be read from the front.
+                && !cursor.rewinds
+                && std::mem::take(&mut cursor.has_more)
+            {
+                announced.push(holder);
+            }
+        }
+        announced
+    }
+
+    /// Whether out-of-order arrivals wait for their delivery.
+    pub fn has_arrivals(&self, kind: MailboxKind) -> bool {
+        self.out_of_order.iter().any(|(of, ..)| *of == kind)
+    }
+
     fn take_if(&mut self, kind: MailboxKind, is_due: impl Fn(Holder, &Cursor) -> bool) -> Holders {
         let others = self.others.iter_mut().enumerate().filter(|(_, other)| !other.retry.is_backing_off);
         let others = others.map(|(at, other)| (Holder::other(at), &mut other.cursors));
