@@ -1,28 +1,36 @@
 //! The settings in effect. SIGHUP and `waystation admin reload` change the log level, rates and quotas.
 //!
-//! Only the settings file can have changed, because a process keeps its environment and flags. Files with certificates,
-//! tokens and secrets need no signal: [`reload`](super::reload) checks them every two seconds.
+//! Only files can have changed, because a process keeps its environment and flags. Most files with certificates, tokens
+//! and secrets need no signal, because [`reload`] checks them every two seconds. A reload has them checked at once, so
+//! that every change is either in effect or reported when it returns.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use async_trait::async_trait;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
-use super::memory;
+use super::{memory, reload};
 use waystation_admin::Settings;
 use waystation_admin::proto::Reloaded;
-use waystation_config::{Config, RedactedValue};
+use waystation_config::Config;
 use waystation_observe::logs::{self, LogHandle};
+use waystation_runtime::rounds::Rounds;
 
 /// The setting that belongs to the process, and that a call can change too.
 const LOG_LEVEL: &str = "RELAY_LOG_LEVEL";
+
+/// Longest wait for the check of the watched files.
+const FILES_TIMEOUT: Duration = Duration::from_secs(4);
 
 type Follower = Box<dyn Fn(&Config) + Send>;
 
 /// The settings of a running node.
 pub struct LiveSettings {
+    /// The requests to check the watched files now.
+    pub file_checks: Arc<Rounds>,
     current: ArcSwap<Config>,
     followers: Mutex<Vec<Follower>>,
     /// Held during a reload, so that an earlier reading of the file cannot replace a later one.
@@ -32,6 +40,7 @@ pub struct LiveSettings {
 impl LiveSettings {
     pub fn new(config: &Config) -> Arc<Self> {
         Arc::new(Self {
+            file_checks: Arc::default(),
             current: ArcSwap::from_pointee(memory::sized(config)),
             followers: Mutex::default(),
             reloading: Default::default(),
@@ -53,7 +62,14 @@ impl LiveSettings {
     fn apply(&self, mut new: Config) -> Reloaded {
         let mut config = Config::clone(&self.current());
         let mut reloaded = Reloaded::default();
-        for setting in changed(&config.shown, &new.shown) {
+        for setting in config.overridden_in(&new) {
+            tracing::warn!(
+                setting,
+                "setting has changed in the file without effect: a variable or a flag overrides it"
+            );
+            reloaded.overridden.push(setting.to_owned());
+        }
+        for setting in config.changed_in(&new).into_iter().filter(|setting| *setting != LOG_LEVEL) {
             if config.reload(setting, &mut new) {
                 tracing::warn!(setting, "setting has changed, and is in effect now");
                 reloaded.applied.push(setting.to_owned());
@@ -65,6 +81,19 @@ impl LiveSettings {
         self.current.store(Arc::new(config));
         self.followers.lock().iter().for_each(|apply| apply(&self.current()));
         reloaded
+    }
+
+    /// Returns once the watched files are in effect as they are now.
+    async fn check_files(&self) -> Result<(), String> {
+        if reload::files(&self.current()).is_empty() {
+            return Ok(());
+        }
+        let asked = Instant::now();
+        self.file_checks.request();
+        let round = self.file_checks.wait(asked, FILES_TIMEOUT).await;
+        round
+            .map(drop)
+            .ok_or_else(|| "the files of secrets and certificates were not read in time: try again".to_owned())
     }
 }
 
@@ -89,7 +118,8 @@ impl Settings for LiveSettings {
         if let Some(log) = logs::installed() {
             set_level(&log, &new);
         }
-        Ok(self.apply(new))
+        let reloaded = self.apply(new);
+        self.check_files().await.map(|()| reloaded)
     }
 }
 
@@ -103,17 +133,9 @@ fn set_level(log: &LogHandle, config: &Config) {
     }
 }
 
-/// Returns the settings other than the log level whose values differ. Changes of secrets are not detected.
-fn changed(
-    old: &BTreeMap<&'static str, RedactedValue>,
-    new: &BTreeMap<&'static str, RedactedValue>,
-) -> Vec<&'static str> {
-    let names: BTreeSet<_> = old.keys().chain(new.keys()).copied().collect();
-    names.into_iter().filter(|name| *name != LOG_LEVEL && old.get(name) != new.get(name)).collect()
-}
-
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
     use std::io::Write;
     use std::os::fd::AsRawFd;
 
@@ -143,14 +165,5 @@ mod tests {
         log.set_level("warn", "SetLogFilter").unwrap();
         set_level(&log, &Config::from_pairs([("RELAY_LOG_LEVEL", "debug")]).unwrap());
         assert_eq!((&*log.level(), &*log.origin()), ("debug", "environment RELAY_LOG_LEVEL"));
-    }
-
-    #[test]
-    fn changes_that_wait_for_a_restart_are_found() {
-        let shown = |pairs: &[(&str, &str)]| Config::from_pairs(pairs.iter().copied()).unwrap().shown;
-        let old = shown(&[("RELAY_REGION", "eu"), ("RELAY_NODE_ID", "one"), ("RELAY_LOG_LEVEL", "info")]);
-        let new = shown(&[("RELAY_REGION", "us"), ("RELAY_PUBLIC_URL", "wss://r"), ("RELAY_LOG_LEVEL", "debug")]);
-        assert_eq!(changed(&old, &new), ["RELAY_NODE_ID", "RELAY_PUBLIC_URL", "RELAY_REGION"]);
-        assert!(changed(&old, &old).is_empty());
     }
 }

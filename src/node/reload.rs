@@ -4,12 +4,14 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use rustls::RootCertStore;
 
 use waystation_config::{CertificateSource, Config, FederationAuth, JwksSource, Secret};
 use waystation_observe::metrics::{Metrics, Reloads};
 use waystation_observe::problems::Kind;
 use waystation_platform::time;
+use waystation_runtime::rounds::Rounds;
 use waystation_runtime::supervisor::Supervisor;
 use waystation_security::certificate;
 use waystation_security::reload::{Check, Reload};
@@ -35,6 +37,38 @@ pub struct File {
 }
 
 impl File {
+    /// Reloads the file if it has changed. An invalid one is logged, counted and reported as a problem.
+    async fn check(&mut self, metrics: &Metrics, supervisor: &Supervisor) {
+        let name = self.reload.name();
+        let reload = self.reload.clone();
+        let check = tokio::task::spawn_blocking(move || reload.check()).await;
+        self.report_expiry(metrics);
+        if let Some(path) = self.invalid.take_if(|_| !self.reload.is_invalid()) {
+            metrics.problems.clear(Kind::FilesInvalid, &path);
+        }
+        let check = check.unwrap_or(Check::Unchanged);
+        let effect = match check {
+            Check::Reduced(_) => "only what is valid in them now is in force",
+            _ => "the old contents stay in force",
+        };
+        let outcome = match check {
+            Check::Unchanged => return,
+            Check::Changed => {
+                tracing::info!(name, "reloaded changed files");
+                self.check_chain();
+                "taken"
+            }
+            Check::Invalid(fault) | Check::Reduced(fault) => {
+                tracing::error!(name, %fault, "cannot reload changed files: {effect}");
+                supervisor.record_error(TASK, &fault);
+                let path = self.invalid.get_or_insert_with(|| fault.path.display().to_string());
+                metrics.problems.raise(Kind::FilesInvalid, path, format!("cannot use changed files: {fault}"));
+                "broken"
+            }
+        };
+        metrics.reloads.get_or_create(&Reloads { files: name, outcome }).inc();
+    }
+
     /// The other ports have few clients, to which the operator gives the authority.
     fn check_chain(&self) {
         if let Some(port @ ("clients" | "turn")) = self.certificate_of
@@ -112,40 +146,32 @@ pub fn files(config: &Config) -> Vec<File> {
     files
 }
 
-/// Checks the files until the node stops. An invalid file is logged, counted and reported as a problem.
-pub async fn watch(mut files: Vec<File>, metrics: Arc<Metrics>, supervisor: Supervisor) -> Result<(), Infallible> {
+/// Checks the files until the node stops: at intervals, and at once if `checks` has a request.
+pub async fn watch(
+    mut files: Vec<File>,
+    checks: Arc<Rounds>,
+    metrics: Arc<Metrics>,
+    supervisor: Supervisor,
+) -> Result<(), Infallible> {
     files.iter().for_each(|file| file.report_expiry(&metrics));
     files.iter().for_each(File::check_chain);
-    while !files.is_empty() && supervisor.sleep(INTERVAL).await {
-        for file in &mut files {
-            let name = file.reload.name();
-            let reload = file.reload.clone();
-            let check = tokio::task::spawn_blocking(move || reload.check()).await;
-            file.report_expiry(&metrics);
-            if let Some(path) = file.invalid.take_if(|_| !file.reload.is_invalid()) {
-                metrics.problems.clear(Kind::FilesInvalid, &path);
+    let stop = supervisor.token();
+    while !files.is_empty()
+        && let Some(is_requested) = stop.run_until_cancelled(checks.next(INTERVAL)).await
+    {
+        let round = async {
+            // The first check takes an emptied file for one that is being written.
+            for _ in 0..if is_requested { 2 } else { 1 } {
+                for file in &mut files {
+                    file.check(&metrics, &supervisor).await;
+                }
             }
-            let check = check.unwrap_or(Check::Unchanged);
-            let effect = match check {
-                Check::Reduced(_) => "only what is valid in them now is in force",
-                _ => "the old contents stay in force",
-            };
-            let outcome = match check {
-                Check::Unchanged => continue,
-                Check::Changed => {
-                    tracing::info!(name, "reloaded changed files");
-                    file.check_chain();
-                    "taken"
-                }
-                Check::Invalid(fault) | Check::Reduced(fault) => {
-                    tracing::error!(name, %fault, "cannot reload changed files: {effect}");
-                    supervisor.record_error(TASK, &fault);
-                    let path = file.invalid.get_or_insert_with(|| fault.path.display().to_string());
-                    metrics.problems.raise(Kind::FilesInvalid, path, format!("cannot use changed files: {fault}"));
-                    "broken"
-                }
-            };
-            metrics.reloads.get_or_create(&Reloads { files: name, outcome }).inc();
+        };
+        // Only a requested round answers a request.
+        if is_requested {
+            checks.run(round.map(Ok::<(), Infallible>)).await;
+        } else {
+            round.await;
         }
     }
     Ok(())

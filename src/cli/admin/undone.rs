@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use super::print::{bytes, printable};
 use waystation_admin::proto::{
     CompactResponse, DrainStatusResponse, ListMailboxesResponse, NodeFailure, OffloadProgress, ReloadConfigResponse,
+    Reloaded,
 };
 use waystation_domain::text::counted;
 
@@ -74,9 +75,16 @@ impl Report for ListMailboxesResponse {
 
 impl Report for ReloadConfigResponse {
     fn undone(&self) -> Option<String> {
-        let settings = BTreeSet::from_iter(self.nodes.iter().flat_map(|node| &node.need_restart).map(String::as_str));
-        let settings = printable(&Vec::from_iter(settings).join(", "));
-        (!settings.is_empty()).then(|| format!("these changes take effect only after a restart: {settings}"))
+        let listed = |why: &str, of: fn(&Reloaded) -> &[String]| {
+            let settings = BTreeSet::from_iter(self.nodes.iter().flat_map(of).map(String::as_str));
+            let settings = printable(&Vec::from_iter(settings).join(", "));
+            (!settings.is_empty()).then(|| format!("these changes {why}: {settings}"))
+        };
+        let lists = [
+            listed("take effect only after a restart", |node| &node.need_restart),
+            listed("have no effect, because a variable or a flag overrides the file", |node| &node.overridden),
+        ];
+        lists.into_iter().flatten().reduce(|first, second| format!("{first}; {second}"))
     }
 }
 

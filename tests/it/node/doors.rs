@@ -132,6 +132,9 @@ async fn over_libp2p(address: &str, relay: PeerId) -> (Vec<&'static str>, Option
     let (peer, address) = (TestPeer::start(), format!("{address}/p2p/{relay}").parse::<Multiaddr>().unwrap());
     peer.dial(&address, relay).await.unwrap();
     let mailbox = async {
+        if !peer.supports(relay, MAILBOX).await {
+            return None;
+        }
         let mut client = Application::attempt_on(peer.open(relay, MAILBOX).await, handshake(&id('a'))).await;
         (client.next().await.payload["type"] == "HandshakeAck").then_some("mailboxes")
     };

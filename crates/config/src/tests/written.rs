@@ -43,7 +43,8 @@ fn a_value_is_taken_in_each_spelling_that_has_one_meaning() {
         ("KLIPY_API_KEY", "\"key\"", |c| exposed(c.gif.key.as_ref()), "key"),
     ];
     for (name, value, shown, expected) in cases {
-        assert_eq!(shown(&config(&[(name, value)])), expected, "{name}={value}");
+        let for_seeds = ("RELAY_CLUSTER_SECRET", "0123456789abcdef");
+        assert_eq!(shown(&config(&[(name, value), for_seeds])), expected, "{name}={value}");
     }
     let ambiguous = errors(&[("RELAY_MAX_STORAGE_BYTES", "512m")]);
     assert!(ambiguous[0].contains("(write 512MB or 512MiB)"), "{ambiguous:?}");
