@@ -212,7 +212,7 @@ impl Node {
     async fn join(&self) -> Result<(), StartError> {
         tokio::select! {
             biased;
-            error = self.tokens.missed(&self.membership) => return Err(error),
+            error = self.tokens.missed(&self.membership, self.federation.as_ref()) => return Err(error),
             prepared = self.prepare() => prepared?,
         }
         self.tokens.joined();
@@ -252,7 +252,7 @@ impl Node {
     pub async fn failed(&self) -> String {
         tokio::select! {
             reason = self.supervisor.failed() => reason,
-            error = self.tokens.missed(&self.membership) => error.to_string(),
+            error = self.tokens.missed(&self.membership, self.federation.as_ref()) => error.to_string(),
             superseded = self.membership.superseded() => superseded.to_string(),
         }
     }

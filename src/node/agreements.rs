@@ -5,24 +5,32 @@
 use sha2::{Digest, Sha256};
 
 use waystation_config::{AuthConfig, Config, JwksSource, Secret, Service};
-use waystation_federation::Agreement;
+use waystation_federation::{Agreement, Tokens};
+
+/// The name that a region reports if its operator has chosen which services need no token.
+pub const OPEN_ON_PURPOSE: &str = "RELAY_AUTH_SERVICES";
 
 /// Length of a fingerprint. Other clusters see it, so it is kept so short that many wrong guesses of a secret match it
 /// too. It is still long enough to show a difference.
 const FINGERPRINT_BYTES: usize = 3;
 
-/// The keys that clients get from this node.
+/// The keys that clients get from this node, and whether they need a token.
 pub struct ClientKeys {
     /// The public Noise key.
     pub noise: String,
     /// The secret that signs TURN credentials, if the node issues any.
     pub turn: Option<Secret>,
+    /// Whether the node has a key for tokens.
+    pub tokens: Tokens,
 }
 
 /// Returns the values that federated clusters compare, for the services that this node offers. `identity` is any text
 /// that differs between clusters.
 pub fn current(config: &Config, keys: &ClientKeys, identity: &str) -> Vec<Agreement> {
     let mut all = on_admission(config, "region");
+    if config.is_chosen(OPEN_ON_PURPOSE) {
+        all.push(Agreement { name: OPEN_ON_PURPOSE, value: "set".to_owned(), warning: String::new() });
+    }
     if config.services.has(Service::Mailbox) {
         let harm = "clients that know one region's Noise key are refused in the other";
         all.push(must_match("RELAY_NOISE_STATIC_KEY", keys.noise.as_bytes(), harm));

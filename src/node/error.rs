@@ -43,7 +43,7 @@ pub enum StartError {
         /// The file in which the node remembers the database.
         file: PathBuf,
     },
-    /// The node has no key for tokens, although its store or its cluster has required them.
+    /// The node has no key for tokens, although its store, its cluster or a listed region has required them.
     #[error(
         "this node has no key for tokens, but {reason}: set RELAY_AUTH_SECRET, RELAY_AUTH_ISSUER or RELAY_AUTH_JWKS. \
          To admit everybody, set RELAY_AUTH_SERVICES=none"

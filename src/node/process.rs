@@ -176,7 +176,7 @@ async fn failure(node: &Node) -> anyhow::Error {
     tokio::select! {
         biased;
         superseded = node.membership.superseded() => anyhow::Error::new(superseded),
-        error = node.tokens.missed(&node.membership) => error.into(),
+        error = node.tokens.missed(&node.membership, node.federation.as_ref()) => error.into(),
         reason = node.supervisor.failed() => anyhow::Error::msg(reason),
     }
 }

@@ -1,10 +1,12 @@
-//! Keeps a node that has lost its key for tokens from serving strangers what its store or its cluster has served only
-//! to the holders of a token. Nobody would notice otherwise, because an open relay ignores the tokens of its users.
+//! Keeps a node that has lost its key for tokens from serving strangers what its store, its cluster or a listed region
+//! has served only to the holders of a token. Nobody would notice otherwise, because an open relay ignores the tokens of
+//! its users.
 //!
-//! A store remembers since when it has required tokens, and its nodes gossip that time. It tells a node that has joined
-//! without its key from one that was serving before the operator began to turn admission on, node by node. Only the
-//! first kind stops.
+//! A store remembers since when it has required tokens, and its nodes tell other nodes and regions that time. It tells a
+//! node that has joined without its key from one that was serving before the operator began to turn admission on, node
+//! by node. Only the first kind stops.
 
+use std::future::pending;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -17,6 +19,7 @@ use super::stores::Stores;
 use waystation_cluster::membership::Membership;
 use waystation_config::{Config, Service};
 use waystation_domain::clock::Millis;
+use waystation_federation::{ClosedRegion, Federation, Tokens};
 use waystation_platform::backoff::Backoff;
 use waystation_platform::time;
 use waystation_runtime::supervisor::Supervisor;
@@ -63,11 +66,12 @@ impl RequiredTokens {
         }
     }
 
-    /// The time to gossip, if the node requires tokens.
-    pub fn since(&self) -> Option<Millis> {
+    /// What other nodes and regions are told.
+    pub fn stated(&self) -> Tokens {
         match self {
-            Self::Since(time) => Some(*time),
-            Self::Waived | Self::Unsaid(_) => None,
+            Self::Since(time) => Tokens::Since(*time),
+            Self::Waived => Tokens::Waived,
+            Self::Unsaid(_) => Tokens::Unsaid,
         }
     }
 
@@ -78,25 +82,44 @@ impl RequiredTokens {
         }
     }
 
-    /// Waits until this node, without a key, meets one that required tokens before this one began to serve. That may be
-    /// long after the start, if the others were down or out of reach.
-    pub async fn missed(&self, membership: &Membership) -> StartError {
-        let Self::Unsaid(joined) = self else { return std::future::pending().await };
-        let mut view = membership.watch();
-        loop {
-            let is_earlier = |since: Millis| joined.get().is_none_or(|joined| since <= *joined);
-            let mut others = membership.admission_of_others().into_iter();
-            if let Some((node, _)) =
-                others.find(|(_, gossip)| admission::required_since(gossip).is_some_and(is_earlier))
-            {
-                return StartError::NoKey { reason: format!("the node {node} of its cluster requires them") };
-            }
-            // A node may publish its settings a moment after it has entered the view.
-            tokio::select! {
-                Ok(()) = view.changed() => {}
-                () = time::next_tick(REPORT_INTERVAL) => {}
-            }
+    /// Waits until this node, without a key, meets a node or a listed region that required tokens before this one began
+    /// to serve. That may be long after the start, if the others were down or out of reach.
+    pub async fn missed(&self, membership: &Membership, federation: Option<&Federation>) -> StartError {
+        let Self::Unsaid(joined) = self else { return pending().await };
+        let is_earlier = |since: Millis| joined.get().is_none_or(|joined| since <= *joined);
+        let reason = tokio::select! {
+            biased;
+            node = closed_node(membership, is_earlier) => format!("the node {node} of its cluster requires them"),
+            region = closed_region(federation, is_earlier) => format!("the region {region}, which it lists, requires them"),
+        };
+        StartError::NoKey { reason }
+    }
+}
+
+/// Waits for a node that requires tokens since a time that `counts`.
+async fn closed_node(membership: &Membership, counts: impl Fn(Millis) -> bool) -> String {
+    let mut view = membership.watch();
+    loop {
+        let mut others = membership.admission_of_others().into_iter();
+        if let Some((node, _)) = others.find(|(_, gossip)| admission::required_since(gossip).is_some_and(&counts)) {
+            return node.to_string();
         }
+        // A node may publish its settings a moment after it has entered the view.
+        tokio::select! {
+            Ok(()) = view.changed() => {}
+            () = time::next_tick(REPORT_INTERVAL) => {}
+        }
+    }
+}
+
+/// The same for a listed region.
+async fn closed_region(federation: Option<&Federation>, counts: impl Fn(Millis) -> bool) -> String {
+    let Some(mut closed) = federation.map(Federation::closed_region) else { return pending().await };
+    let is_found = |closed: &Option<ClosedRegion>| closed.as_ref().is_some_and(|closed| counts(closed.since));
+    let found = closed.wait_for(is_found).await.ok().and_then(|closed| closed.clone());
+    match found {
+        Some(ClosedRegion { region, .. }) => region,
+        None => pending().await,
     }
 }
 

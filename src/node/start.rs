@@ -161,6 +161,7 @@ impl<'a> Start<'a> {
         let keys = ClientKeys {
             noise: noise.key().public_text(),
             turn: turn_credentials.as_ref().map(|credentials| credentials.secret.clone()),
+            tokens: tokens.stated(),
         };
         let federate =
             |port| federation::start(self, &cluster, &membership, stores.records.clone(), port, &secret, keys);
@@ -396,10 +397,12 @@ impl<'a> Start<'a> {
         auth.iter().for_each(|auth| supervisor.spawn_quiet_until_stopped(blocks::follow_keys(node, auth)));
         let stand_in = StandIn::new(config, node.readiness.clone(), auth);
         let report = ProblemReport::new(store_check, stand_in, node.membership.clone(), node.federation.clone());
-        let admission = AdmissionCheck::new(config, node.tokens.since());
+        let admission = AdmissionCheck::new(config, node.tokens.stated().since());
         let regions = RegionCheck::new(&node.cluster, &node.membership, &node.mailbox, node.federation.clone());
         supervisor.spawn_until_stopped("problem report", report.run(admission, regions));
-        supervisor.spawn(reload::TASK, reload::watch(reload::files(config), metrics.clone(), supervisor.clone()));
+        let checks = self.settings.file_checks.clone();
+        supervisor
+            .spawn(reload::TASK, reload::watch(reload::files(config), checks, metrics.clone(), supervisor.clone()));
         if let Ok(store) = stores.blobs_on_disk() {
             supervisor.spawn_quiet_until_stopped(backup_space::watch(config, store));
         }

@@ -32,6 +32,7 @@
 //! | `flow_control` | limits the data in flight on a circuit |
 //! | `read_limits` | message size limits, before and after authentication |
 //! | `auth` | authentication by secret or certificate, and which relay a certificate is valid for |
+//! | `tokens` | keeps a node without a key for tokens away from regions that require them |
 //! | `trust_on_first_use` | pins the first key of each relay that no certificate names |
 
 mod auth;
@@ -62,6 +63,7 @@ mod roles;
 mod server;
 mod side;
 mod status;
+mod tokens;
 mod transport;
 mod trust_on_first_use;
 mod tunnel;
@@ -98,6 +100,7 @@ pub use clusters::AddClusterError;
 pub use proto::Capacity;
 pub use report::Agreement;
 pub use status::ClusterStatus;
+pub use tokens::{ADMISSION, ClosedRegion, Tokens};
 
 use auth::{Rejected, Side};
 use cluster::FederatedCluster;
@@ -153,6 +156,7 @@ pub struct Federation {
 }
 
 struct Inner {
+    tokens: Tokens,
     settings: FederationSettings,
     cluster: Cluster,
     /// The port for other clusters, until it opens.
@@ -169,6 +173,7 @@ struct Inner {
     /// The current report for callers, and this cluster's agreements at the time of that report.
     report: watch::Sender<Report>,
     agreements: Mutex<Vec<Agreement>>,
+    closed_region: watch::Sender<Option<ClosedRegion>>,
     /// Whether a federated cluster has a link to a third cluster that this node does not list.
     lacks_links: AtomicBool,
     /// Whether the kernel has refused BBR for a connection to another machine.
@@ -182,7 +187,8 @@ impl Federation {
     /// Opens links to the configured clusters, and registers as the services' client for other clusters. `port` is
     /// bound, and accepts callers after [`Federation::open`].
     #[must_use]
-    pub fn start(
+    pub fn start_with(
+        tokens: Tokens,
         settings: FederationSettings,
         cluster: &Cluster,
         records: Arc<dyn Records>,
@@ -191,11 +197,13 @@ impl Federation {
         supervisor: &Supervisor,
     ) -> Self {
         let inner = Arc::new(Inner {
+            tokens,
             inbound: Arc::new(Inbound::new()),
             tunnels: Tunnels::default(),
             deciding: Mutex::default(),
             report: watch::channel(Report::default()).0,
             agreements: Mutex::default(),
+            closed_region: watch::Sender::default(),
             lacks_links: AtomicBool::new(false),
             lacks_bbr: AtomicBool::new(false),
             settings,
@@ -216,6 +224,18 @@ impl Federation {
             this.call(url, false);
         }
         this
+    }
+
+    #[cfg(test)]
+    fn start(
+        settings: FederationSettings,
+        cluster: &Cluster,
+        records: Arc<dyn Records>,
+        port: TcpSocket,
+        metrics: &Arc<Metrics>,
+        supervisor: &Supervisor,
+    ) -> Self {
+        Self::start_with(Tokens::Unsaid, settings, cluster, records, port, metrics, supervisor)
     }
 
     /// Opens the port for other clusters. Called once this node has joined its own: before that it does not know the
@@ -252,6 +272,7 @@ impl Inner {
             public_url: settings.config.public_url.clone().unwrap_or_default(),
             instance: settings.instance.clone(),
             members: vec![identity::digest(&self.cluster.me)],
+            tokens_since_ms: self.tokens.since().map(|since| since.0),
             ..Hello::default()
         }
     }
@@ -281,7 +302,7 @@ impl Inner {
             Ok(_) if self.has_withdrawn_secret(shown) => Err(withdrawn()),
             Ok(relay) => {
                 let checked = self.settings.auth.check(side, &relay, shown, &self.first_keys, beside_link).await;
-                checked.map(|()| relay)
+                checked.and_then(|()| self.check_tokens(side, hello)).map(|()| relay)
             }
             Err(why) => Err(Rejected::new("unfit", why)),
         };

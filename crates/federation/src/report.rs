@@ -100,6 +100,7 @@ impl Inner {
             }
         }
         drop(deciding);
+        self.check_tokens_in_report(cluster, &report);
         self.learn_from_report(cluster, &report);
         cluster.set_report(report);
         self.find_missing_links();

@@ -1,12 +1,13 @@
-//! Compares this node's admission settings with those of the other nodes, because one open node opens the whole cluster.
+//! Compares this node's admission settings with those of the other nodes and regions, because one that is still
+//! open while admission is being turned on opens them all.
 //!
 //! Each node gossips `NAME=VALUE` pairs. A name may have several values, and two nodes agree on it if they share one.
 
-use crate::node::agreements;
+use crate::node::agreements::{self, OPEN_ON_PURPOSE};
 use waystation_cluster::membership::Membership;
 use waystation_config::Config;
 use waystation_domain::clock::Millis;
-use waystation_federation::Agreement;
+use waystation_federation::{ADMISSION, Agreement, Federation};
 use waystation_observe::problems::{Kind, Problems};
 
 /// The name of the pair that says since when the store of a node has required tokens.
@@ -24,8 +25,14 @@ impl AdmissionCheck {
         Self { config: config.clone(), since, published: String::new() }
     }
 
-    /// Publishes this node's settings, whose secrets may have been reloaded, and lists the nodes that differ.
-    pub(super) async fn check(&mut self, membership: &Membership, problems: &Problems) {
+    /// Publishes this node's settings, whose secrets may have been reloaded, and lists the nodes that differ and the
+    /// regions that are open.
+    pub(super) async fn check(
+        &mut self,
+        membership: &Membership,
+        federation: Option<&Federation>,
+        problems: &Problems,
+    ) {
         let own = agreements::between_nodes(&self.config);
         let pairs = own.iter().map(|one| format!("{}={}", one.name, one.value));
         let text = Vec::from_iter(pairs.chain(self.since.map(|since| format!("{SINCE}={}", since.0)))).join(" ");
@@ -37,10 +44,26 @@ impl AdmissionCheck {
             let warning = &first_difference(&own, &theirs)?.warning;
             Some((node.to_string(), format!("compared with {node}, {warning}")))
         });
+        let differing = differing.chain(federation.into_iter().flat_map(|federation| open_regions(&own, federation)));
         // Only nodes that require tokens report a difference, so that the subject of the problem is the open node,
         // which needs the fix.
         problems.replace(Kind::AdmissionDiffers, differing.filter(|_| self.config.auth.is_some()));
     }
+}
+
+/// Returns the URL of each region in which a service needs no token although it does here, with a description. The
+/// regions of different operators may differ on purpose.
+fn open_regions(own: &[Agreement], federation: &Federation) -> Vec<(String, String)> {
+    let closed = || own.iter().filter(|one| one.name.ends_with(ADMISSION) && one.value == "true");
+    let open = federation.clusters().into_iter().filter_map(|region| {
+        let theirs = &region.report.as_ref().filter(|of| !of.agreements.contains_key(OPEN_ON_PURPOSE))?.agreements;
+        let service = closed().find(|one| theirs.get(one.name).is_some_and(|value| *value != one.value))?;
+        let service = service.name.trim_end_matches(ADMISSION);
+        let detail =
+            format!("{service} clients need no token in the region {}, so strangers reach this one", region.region);
+        Some((region.url, detail))
+    });
+    open.collect()
 }
 
 /// Returns since when the node with this gossip has required tokens, if it does.

@@ -74,7 +74,7 @@ impl ProblemReport {
             let alone = "no node answers at the seeds, so this one serves alone";
             problems.set(Kind::NodeAlone, "", last_others.are_missed(&self.membership).then_some(alone));
             self.federation.iter().for_each(Federation::report_problems);
-            admission.check(&self.membership, problems).await;
+            admission.check(&self.membership, self.federation.as_ref(), problems).await;
             regions.check(problems).await;
             limits.check(&self.metrics, now);
             let fails_all_clients = self.metrics.work.assess(problems, now);

@@ -7,11 +7,11 @@ use crate::support::cluster::live_nodes_are;
 use crate::support::release::released;
 use crate::support::{Process, TestNode, free_address, on_disk};
 
-const WAIVED: (&str, &str) = ("RELAY_AUTH_SERVICES", "none");
+pub(super) const WAIVED: (&str, &str) = ("RELAY_AUTH_SERVICES", "none");
 const CLUSTER_SECRET: (&str, &str) = ("RELAY_CLUSTER_SECRET", "a secret that only these nodes know");
 
 /// Checks that a node stops for good, and says why.
-async fn stops(mut node: Process, reason: &str) {
+pub(super) async fn stops(mut node: Process, reason: &str) {
     let line = node.logged("this node has no key for tokens").await;
     assert!(line.contains(reason) && line.contains("RELAY_AUTH_SERVICES=none"), "{line}");
     assert_eq!(node.ended().await.code(), Some(64));

@@ -10,6 +10,8 @@ mod peers; // libp2p
 mod plans; // the limits that a token sets
 mod posts; // retries and rates by HTTP
 mod providers; // discovery, several issuers, outages and proxies
+mod regions; // regions without a key, beside one that requires tokens
+mod reloads; // secrets that change before a reload
 mod revocation; // sessions that end with their key
 mod routes; // every way in, and TURN credentials
 mod services; // tokens for some services only
