@@ -159,6 +159,16 @@ def test_healthy_nodes_stay_healthy_when_another_region_returns(watch):
     assert _shown(page, "states") == {"serving"}
 
 
+def test_a_region_whose_only_node_drains_was_drained(watch):
+    page, remote = watch.page, watch.cluster.remote
+    watch.cluster.processes[remote].stop()
+    expect(page.locator('#problems [data-kind="federation_down"] h3')).to_have_text("Region drained")
+    expect(page.locator("#problems .problem")).to_contain_text("Start its nodes again")
+    expect(page.locator("#federated .state")).to_have_text("drained")
+    assert _shown(page, "red") == set()
+    watch.cluster.start(remote)
+
+
 def test_the_kind_of_a_sender_is_unknown_after_a_restart(watch):
     with watch.panel(watch.cluster.nodes[1]):
         expect(watch.page.locator("#senders tbody td:nth-child(2)")).to_have_text("unknown")

@@ -129,6 +129,7 @@ fn message(cluster: ClusterStatus) -> Peer {
         added: cluster.added,
         standby_for: if let Role::Standby(first) = &cluster.role { first.to_string() } else { String::new() },
         reports: cluster.report.is_some(),
+        drained: state == PeerState::Down && capacity.draining,
         problems: problems.collect(),
         problems_left_out: cluster.report.as_ref().map_or(0, |report| report.problems_left_out),
         warnings: cluster.warnings,

@@ -63,7 +63,7 @@ fn merge(reports: Vec<(NodeId, Vec<Problem>)>) -> Vec<proto::Problem> {
             let entry = merged.entry((known, kind.clone(), subject.clone(), detail.clone())).or_insert_with(|| {
                 let drained = drained::matches(&kind, &detail);
                 let advice =
-                    if drained { drained::ADVICE } else { known.map_or(UNKNOWN_KIND, Kind::advice) }.to_owned();
+                    known.map_or(UNKNOWN_KIND, if drained { drained::advice } else { Kind::advice }).to_owned();
                 proto::Problem { kind, subject, detail, advice, since_ms, node_ids: Vec::new(), drained }
             });
             entry.since_ms = entry.since_ms.min(since_ms);

@@ -8,7 +8,7 @@ use super::identity::MAX_IDENTITY_BYTES;
 use super::{ClusterStatus, Federation, Inner};
 use waystation_cluster::federation_api::ClusterName;
 use waystation_domain::principal::Principal;
-use waystation_observe::problems::{Kind, Problem};
+use waystation_observe::problems::{Kind, Problem, drained};
 
 /// Most missing links that are reported. Other clusters supply this data, so it must be bounded.
 const MAX_MISSING: usize = 16;
@@ -20,8 +20,12 @@ impl Federation {
         let problems = &inner.metrics.problems;
         let called = inner.called();
         let down = called.iter().filter(|cluster| !cluster.is_up()).map(|cluster| {
-            let ClusterStatus { url, last_error, .. } = cluster.status();
-            let detail = format!("no link to the cluster at {url}: {}", last_error.as_deref().unwrap_or("no answer"));
+            let ClusterStatus { url, last_error, capacity, .. } = cluster.status();
+            let error = last_error.as_deref().unwrap_or("no answer");
+            let detail = match capacity.is_some_and(|last| last.draining) {
+                true => drained::of_region(&url, error),
+                false => format!("no link to the cluster at {url}: {error}"),
+            };
             (url, detail)
         });
         problems.replace(Kind::FederationDown, down);

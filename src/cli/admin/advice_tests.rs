@@ -47,8 +47,8 @@ fn dangers(text: &str) -> Vec<String> {
 fn the_advice_for_every_problem_is_safe_to_type_at_any_node() {
     for kind in Kind::ALL {
         assert_eq!(dangers(kind.advice()), [""; 0], "{}", kind.name());
+        assert_eq!(dangers(drained::advice(*kind)), [""; 0], "{}", kind.name());
     }
-    assert_eq!(dangers(drained::ADVICE), [""; 0]);
 }
 
 #[test]

@@ -43,6 +43,7 @@
  * @property {string[]} warnings
  * @property {number} links_up
  * @property {string[]} cut_off
+ * @property {boolean} drained
  */
 
 /**

@@ -10,6 +10,7 @@ import { titleOf } from "./health.js";
 export function federatedBox({
   url,
   state,
+  drained,
   region,
   cluster_id,
   public_url,
@@ -24,7 +25,7 @@ export function federatedBox({
   warnings,
 }) {
   const isWhole = state === "up" && links_up === links && problems.length === 0;
-  const tone = isWhole ? "good" : state === "down" && links_up === 0 ? "bad" : "warn";
+  const tone = isWhole ? "good" : state === "down" && links_up === 0 && !drained ? "bad" : "warn";
   const facts = html(
     "dl",
     {},
@@ -39,18 +40,18 @@ export function federatedBox({
       "div",
       { class: "remote" },
       html("h3", {}, region !== "" && html("span", {}, "Region "), region || "Not reached yet"),
-      html("p", { class: "state" }, state === "up" ? "linked" : state),
+      html("p", { class: "state" }, state === "up" ? "linked" : drained ? "drained" : state),
       cluster_id !== "" && html("p", { class: "note" }, cluster_id),
       html("p", { class: "note" }, state === "down" ? url : public_url || url),
       facts,
-      remarks("problem", problems.filter(({ drained }) => !drained).map(labelled)),
-      remarks("drain", problems.filter(({ drained }) => drained).map(labelled)),
+      remarks("problem", problems.filter((one) => !one.drained).map(labelled)),
+      remarks("drain", problems.filter((one) => one.drained).map(labelled)),
       problems_left_out > 0 && html("p", { class: "note" }, `and ${format.counted(problems_left_out, "more problem")}`),
       remarks(
         "warning",
         warnings.map((warning) => [warning.split(/[,:]/)[0], warning]),
       ),
-      state === "down" && html("p", { class: "note" }, last_error),
+      state === "down" && !drained && html("p", { class: "note" }, last_error),
     ),
   );
 }

@@ -109,7 +109,8 @@ function concernsOf({ kind, subject, node_ids }, federated) {
 
 /** @param {{kind: string, drained?: boolean}} problem */
 export function titleOf({ kind, drained }) {
-  return drained ? "Node drained" : words(kind);
+  if (!drained) return words(kind);
+  return kind === "federation_down" ? "Region drained" : "Node drained";
 }
 
 /** @param {string} kind The name of a problem. */
