@@ -27,6 +27,16 @@ test("a refused subject is answered as usual, and reaches the mailbox with no ke
   assert.deepEqual([await bob.texts(2), await bob.refusedSenders(), bob.errors], [["kept", "allowed"], [], []]);
 });
 
+test("refusing an unreadable blob spares the keys of its token's user", async (t) => {
+  const [node, identity] = [await startNode(t, ADMISSION), Identity.generate()];
+  const token = await sign({ sub: "alice" });
+  await node.post(identity.id, "test", { headers: { Authorization: `Bearer ${token}` } });
+  const bob = startUser(t, node, { identity, token: await sign({ sub: "bob" }), onUnreadable: (blob) => blob.refuse() });
+  await until(async () => (await bob.refusedSenders()).length > 0);
+  await startUser(t, node, { token }).send(bob.id, "kept");
+  assert.deepEqual([await bob.texts(1), bob.errors], [["kept"], []]);
+});
+
 test("junk that claims a contact's id and a later format is refused, and the contact is not", async (t) => {
   const [node, identity] = [await startNode(t), Identity.generate()];
   const alice = startUser(t, node);
