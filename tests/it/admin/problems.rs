@@ -197,9 +197,37 @@ async fn a_node_that_leaves_is_listed_only_if_it_takes_blobs_along() {
     with_blobs.drain().await;
     until_async("only the node with blobs is missed", async || {
         let missed = problems(&observer).await.into_iter().filter(|problem| problem.kind == Kind::NodeLost.name());
-        missed.map(|problem| (problem.subject, problem.detail.contains("that it held"))).eq([(lost.clone(), true)])
+        missed.map(|problem| (problem.subject, problem.drained)).eq([(lost.clone(), true)])
     })
     .await;
+}
+
+#[tokio::test]
+async fn the_status_after_a_drain_says_that_the_blobs_wait_and_blames_nothing() {
+    let seed = TestNode::start(&[]).await;
+    let observer = seed.join(&[]).await;
+    observer.view_is(2).await;
+    let drained = name(&seed);
+    TestMailbox::plain(seed.public, &id('a')).await.store("waits", &id('b'), b"blob").await;
+    seed.drain().await;
+
+    assert!(listed(&observer, Kind::NodeLost).await.drained);
+    let status = printed(observer.node().admin, &["status"]).await;
+    assert!(status.contains("problems    1\n  node_lost (drained) for "), "{status}");
+    assert!(status.contains(&format!("node {drained} was drained")) && !status.contains("backup"), "{status}");
+    assert!(!observer.node().metrics.problems.has(Kind::NodeAlone));
+    metric_is(observer.public, r#"waystation_problems{kind="node_lost"}"#, |count| count == 1.0).await;
+}
+
+#[tokio::test]
+async fn a_node_whose_only_seed_has_died_is_alone() {
+    let seed = TestNode::start(&[]).await;
+    let observer = seed.join(&[]).await;
+    observer.view_is(2).await;
+    let mut nodes = vec![seed, observer];
+    kill(&mut nodes, 0).await;
+    listed(&nodes[0], Kind::NodeAlone).await;
+    assert!(!listed(&nodes[0], Kind::NodeLost).await.drained);
 }
 
 #[tokio::test]

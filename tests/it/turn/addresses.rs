@@ -8,7 +8,7 @@ use waystation::observe::work::Work;
 
 use crate::support::metrics::metric_is;
 use crate::support::p2p::{connected, relay_id, with};
-use crate::support::problems::{ends, keeps_failing};
+use crate::support::problems::{ends, keeps_failing, listed};
 use crate::support::turn::{TURN_SECRET, TurnClient, TurnPorts};
 use crate::support::{TestNode, until};
 
@@ -90,9 +90,11 @@ async fn a_late_address_is_in_credentials_and_its_ports_are_closed() {
     if !is_in_own_network("a_late_address_is_in_credentials_and_its_ports_are_closed") {
         return;
     }
-    let node = TestNode::start(&with(&[SERVING])).await;
+    let node = TestNode::start(&with(&[SERVING, TURN_SECRET, ("RELAY_TURN_P2P_CREDENTIALS", "true")])).await;
+    listed(&node, Kind::TurnUnavailable).await;
     lease(Some(FIRST));
     has_address(&node, Some(FIRST)).await;
+    ends(&node, Kind::TurnUnavailable).await;
     let given = connected(&node).await.turn_credentials(relay_id(&node), "anybody").await.unwrap();
     let own = SocketAddr::new(FIRST, SERVER.port());
     assert_eq!(given.uris[0], format!("turn:{own}"));

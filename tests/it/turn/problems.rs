@@ -4,7 +4,7 @@ use waystation::observe::problems::Kind;
 use waystation::observe::work::Work;
 
 use crate::support::TestNode;
-use crate::support::problems::{ends, keeps_failing, listed};
+use crate::support::problems::{ends, keeps_failing, listed, problems};
 use crate::support::turn::{TURN_SECRET, TurnClient, TurnPorts};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -39,12 +39,21 @@ async fn a_lack_of_ports_is_a_problem_until_one_is_free_and_refused_clients_are_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_without_a_public_address_has_a_problem_once_clients_ask_for_allocations() {
+async fn a_server_that_was_set_up_without_a_public_address_has_a_problem_before_any_client_asks() {
+    for set_up in [TURN_SECRET, ("RELAY_TURN_PUBLIC_HOST", "turn.example")] {
+        let ports = TurnPorts::new();
+        let node = TestNode::start(&ports.with(&[set_up, ("RELAY_TURN_PUBLIC_IP", "")])).await;
+        let detail = listed(&node, Kind::TurnUnavailable).await.detail;
+        assert!(detail.contains("no public address"), "{detail}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_nobody_has_set_up_serves_stun_without_a_problem() {
     let ports = TurnPorts::new();
-    let node = TestNode::start(&ports.with(&[TURN_SECRET, ("RELAY_TURN_PUBLIC_IP", "")])).await;
-    let mut client = TurnClient::new(ports.clients).await;
-    let detail = keeps_failing(&node, Work::Allocations, async || assert_eq!(client.allocate().await, Err(508))).await;
-    assert!(detail.contains("no public address"), "{detail}");
+    let node = TestNode::start(&ports.with(&[("RELAY_TURN_PUBLIC_IP", "")])).await;
+    assert_eq!(node.node().turn.as_ref().unwrap().public_ips(), [None, None]);
+    assert_eq!(problems(&node).await, []);
 }
 
 #[tokio::test(flavor = "multi_thread")]
