@@ -1,9 +1,10 @@
-//! Reads files named in settings, and writes private files of the relay.
+//! Reads files named in settings, and writes, locks and deletes private files.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, Read};
+use std::fs::{File, Metadata, TryLockError};
+use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -78,21 +79,88 @@ pub fn read_up_to(path: &Path, most: u64) -> io::Result<Vec<u8>> {
 /// When the file cannot be written.
 #[cfg(feature = "system")]
 pub fn write_private(folder: &Path, name: &str, temporary: &str, bytes: &[u8]) -> io::Result<()> {
-    use std::io::{ErrorKind, Write};
+    use std::io::Write;
     use std::os::unix::fs::OpenOptionsExt;
 
     std::fs::create_dir_all(folder)?;
     let temporary = folder.join(temporary);
     // A file left by a crash may be readable by others, and would keep its mode.
-    match std::fs::remove_file(&temporary) {
-        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    remove(&temporary)?;
     let mut out = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
     out.write_all(bytes)?;
     out.sync_all()?;
     std::fs::rename(&temporary, folder.join(name))?;
-    File::open(folder)?.sync_all()
+    sync_folder(folder)
+}
+
+/// Opens or creates a private file, and locks it. Returns `None` if another process has the lock and `waits` is false,
+/// or if that process has moved or deleted the file meanwhile.
+///
+/// # Errors
+/// When the file cannot be opened.
+pub fn lock(path: &Path, waits: bool) -> io::Result<Option<File>> {
+    let mut options = File::options();
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    let file = options.read(true).write(true).create(true).truncate(false).open(path)?;
+    match file.try_lock() {
+        Err(TryLockError::WouldBlock) if waits => file.lock()?,
+        Err(TryLockError::WouldBlock) => return Ok(None),
+        // Some network file systems have no locks, and a single process needs none.
+        Ok(()) | Err(TryLockError::Error(_)) => {}
+    }
+    let opened = file.metadata()?;
+    Ok(path.metadata().is_ok_and(|named| is_same_file(&named, &opened)).then_some(file))
+}
+
+#[cfg(unix)]
+fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
+    use std::os::unix::fs::MetadataExt;
+
+    one.ino() == other.ino()
+}
+
+#[cfg(not(unix))]
+fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
+    version(one) == version(other)
+}
+
+/// Returns a text that changes when a file is written or replaced. Its hash is stored, so its form must stay.
+#[cfg(unix)]
+#[must_use]
+pub fn version(of: &Metadata) -> String {
+    use std::os::unix::fs::MetadataExt;
+
+    format!("{:?}", Some((of.ino(), of.len(), of.modified().ok(), of.ctime(), of.ctime_nsec())))
+}
+
+/// Returns a text that changes when a file is written or replaced.
+#[cfg(not(unix))]
+#[must_use]
+pub fn version(of: &Metadata) -> String {
+    format!("{:?}", (of.len(), of.modified().ok(), of.created().ok()))
+}
+
+/// Makes the names in a folder durable. Windows opens no folder as a file, so nothing is done there.
+///
+/// # Errors
+/// When the folder cannot be opened or synced.
+pub fn sync_folder(folder: &Path) -> io::Result<()> {
+    if cfg!(unix) { File::open(folder)?.sync_all() } else { Ok(()) }
+}
+
+/// Deletes a file if it exists.
+///
+/// # Errors
+/// When it exists, and cannot be deleted.
+pub fn remove(path: &Path) -> io::Result<()> {
+    std::fs::remove_file(path).or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+/// Whether a file has not been written for this long.
+#[must_use]
+pub fn is_older(path: &Path, age: Duration) -> bool {
+    path.metadata().and_then(|found| found.modified()).is_ok_and(|time| time.elapsed().is_ok_and(|idle| idle > age))
 }
 
 /// A path for a message. The secret itself may have been set in place of its file, so a path is shown only if the file
