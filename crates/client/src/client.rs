@@ -1,14 +1,13 @@
 //! The entry to sending, receiving and attachments.
 
-use std::time::Duration;
+use std::path::Path;
 
 use futures::FutureExt;
-use tokio::time::timeout;
 
 use super::dialer::Dialer;
 use super::download::Download;
 use super::error::Error;
-use super::files::{FileUpload, OutgoingFile};
+use super::files::{FileUpload, OutgoingFile, task};
 use super::inbox::{Inbox, Wanted};
 use super::message::Message;
 use super::options::Options;
@@ -17,9 +16,6 @@ use super::transfers::Transfers;
 use waystation_crypto::identity::{ClientId, Identity};
 use waystation_wire::attachment::AttachmentId;
 use waystation_wire::blob::MessageId;
-
-/// The time that is spent on releasing a file for the recipients who were not told of it. It expires anyway.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// One identity at one relay. Clones are cheap, and share everything.
 ///
@@ -81,8 +77,11 @@ impl Client {
 
     /// Uploads a file, and then sends the recipient a message with it as its attachment.
     ///
+    /// Dropping the future withdraws the upload in the background, unless the file has a
+    /// [checkpoint](OutgoingFile::checkpoint). Before the program ends, [`Client::close`] gives that a moment.
+    ///
     /// # Errors
-    /// Like [`Client::send`], and [`Error::Read`].
+    /// Like [`Client::send`], and [`Error::Read`]. [`Error::Write`] if a checkpoint cannot be used.
     pub async fn send_file(&self, to: ClientId, file: OutgoingFile) -> Result<AttachmentId, Error> {
         let (id, outcomes) = self.send_file_to_many(&[to], file).await?;
         only(outcomes).map(|_| id)
@@ -97,14 +96,7 @@ impl Client {
         to: &[ClientId],
         file: OutgoingFile,
     ) -> Result<(AttachmentId, Vec<Outcome>), Error> {
-        let mut upload = self.upload(to, file)?;
-        if let Err(error) = upload.store(None, |_, _| {}).await {
-            upload.abandon().await;
-            return Err(error);
-        }
-        let outcomes = upload.announce(|_, _| {}).await;
-        drop(timeout(RELEASE_TIMEOUT, upload.release_for_refused(&outcomes)).await);
-        Ok((upload.id(), outcomes))
+        task::send(self.upload(to, file)?, &self.dialer.identity).await
     }
 
     /// Deletes a file that this identity has sent, for all recipients who have not fetched it.
@@ -113,6 +105,14 @@ impl Client {
     /// If the relay cannot be reached. An attachment that does not exist is no error.
     pub async fn withdraw(&self, id: AttachmentId) -> Result<(), Error> {
         self.transfers.withdraw(id).await
+    }
+
+    /// Gives up the upload that has left this [checkpoint](OutgoingFile::checkpoint), and deletes the checkpoint.
+    ///
+    /// # Errors
+    /// Like [`Client::withdraw`], and [`Error::Write`]. A checkpoint that does not exist is no error.
+    pub async fn withdraw_checkpoint(&self, path: impl AsRef<Path>) -> Result<(), Error> {
+        task::withdraw_saved(&self.transfers, path.as_ref()).await
     }
 
     /// Opens the mailbox. Use one inbox at a time, because each of them gets every message.

@@ -1,15 +1,26 @@
 //! Fetches and verifies the chunks of one attachment.
 
+mod partial;
+mod save;
+
 use std::collections::VecDeque;
+use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream;
+use tokio::io::AsyncBufRead;
+use tokio_util::io::StreamReader;
 
 use super::error::Error;
 use super::transfers::{Asked, InUse, Transfers, Turn, oldest_answer};
 use waystation_crypto::identity::ClientId;
 use waystation_wire::attachment::Pointer;
 use waystation_wire::vauchi::payload::{AttachmentFetch, ClientPayload};
+
+pub use partial::Partial;
 
 /// How long a chunk is awaited whose node is down. The caller may have other messages to handle.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -62,6 +73,18 @@ impl Download {
             all.extend_from_slice(&data);
         }
         Ok(all)
+    }
+
+    /// Returns the rest of the file as Tokio's `AsyncRead`, which yields only verified bytes.
+    ///
+    /// After a failure, every read fails, so a part is never taken for the whole. The I/O error holds an [`Error`],
+    /// which [`io::Error::downcast`] returns.
+    pub fn into_reader(self) -> impl AsyncBufRead + Send + Unpin {
+        let chunks = stream::unfold(self, |mut download| async move {
+            let chunk = download.next().await.transpose()?;
+            Some((chunk.map(Bytes::from).map_err(io::Error::other), download))
+        });
+        StreamReader::new(Box::pin(stream::StreamExt::fuse(chunks)))
     }
 
     /// Fetches only the chunks with these indices, for example to continue an earlier download.

@@ -51,6 +51,9 @@ pub enum Error {
     /// The contents cannot be read.
     #[error("{0}")]
     Read(Arc<io::Error>),
+    /// A download or a checkpoint cannot be written.
+    #[error("{0}")]
+    Write(Arc<io::Error>),
     /// The lifetime has passed.
     #[error("its lifetime has passed before the relay could store it")]
     Expired,

@@ -2,10 +2,14 @@
 //!
 //! If the relay cannot find all chunks at the end, a file starts over and a stream fails.
 
+mod checkpoint;
+mod progress;
+pub(super) mod task;
+
 use std::fmt;
 use std::fs::File;
 use std::io::{self, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,17 +22,16 @@ use tokio::time::{Instant, timeout};
 use super::error::Error;
 use super::outbox::{Outbox, Outcome, Outgoing, Sending, check_recipients, distinct};
 use super::source::{Source, Unchanging};
-use super::transfers::{Transfers, Turn};
+use super::transfers::{CLEANUP_GRACE, Transfers, Turn};
 use waystation_crypto::identity::ClientId;
-use waystation_domain::clock::Millis;
 use waystation_domain::digest;
 use waystation_platform::time;
 use waystation_wire::attachment::{
     AttachmentId, ChunkSealer, MAX_CAPTION_BYTES, MAX_NAME_BYTES, MAX_TYPE_BYTES, Pointer,
 };
 
-/// The time that is spent on withdrawing an unfinished upload. The relay deletes it within a day anyway.
-const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(3);
+pub use checkpoint::Checkpoint;
+pub use progress::Progress;
 
 /// How often a file starts over because the relay lacks some of its chunks.
 const MAX_RESTARTS: u32 = 3;
@@ -44,6 +47,7 @@ pub struct OutgoingFile {
     media_type: String,
     caption: Bytes,
     lifetime: Option<Duration>,
+    checkpoint: Option<PathBuf>,
 }
 
 #[derive(Clone)]
@@ -92,43 +96,25 @@ impl OutgoingFile {
         Self { lifetime: lifetime.into(), ..self }
     }
 
+    /// Has [`Client::send_file`](crate::Client::send_file) save its progress in a small file at `path`, which holds no
+    /// secret. If the call is cancelled, gives up connecting or is killed, the upload then stays at the relay, and the
+    /// same call continues it within 20 hours, also in another process. Once the upload has succeeded or has failed
+    /// for good, the checkpoint is deleted.
+    ///
+    /// If the file, its description or its recipients have changed, the earlier upload is withdrawn and a new one
+    /// begins. So give each upload its own path. A stream can have no checkpoint.
+    pub fn checkpoint(self, path: impl Into<PathBuf>) -> Self {
+        Self { checkpoint: Some(path.into()), ..self }
+    }
+
     fn with(name: String, contents: Contents) -> Self {
-        Self { contents, name, media_type: String::new(), caption: Bytes::new(), lifetime: None }
+        Self { contents, name, media_type: String::new(), caption: Bytes::new(), lifetime: None, checkpoint: None }
     }
 }
 
 impl fmt::Debug for OutgoingFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("OutgoingFile").field("name", &self.name).finish_non_exhaustive()
-    }
-}
-
-/// How far an upload has come. It holds no secret, and can be saved for [`FileUpload::resume`].
-#[derive(Debug, Clone, Copy)]
-pub struct Progress {
-    /// Random bytes, from which the attachment's keys follow together with a secret.
-    pub salt: [u8; 32],
-    /// The time at which the upload began. The relay finishes none that is older than 20 hours.
-    pub began: Millis,
-    /// The size of the chunks, or zero before the first.
-    pub chunk_bytes: u32,
-    /// The number of chunks that the relay has stored without a gap.
-    pub stored: u32,
-    /// The time at which its pointers were first tried. From then on, recipients may know of it.
-    pub finished: Option<Millis>,
-}
-
-impl Progress {
-    /// Returns the progress of a new upload.
-    #[must_use]
-    pub fn begin() -> Self {
-        Self { salt: rand::random(), began: time::now(), chunk_bytes: 0, stored: 0, finished: None }
-    }
-
-    /// Returns the time since the upload began.
-    #[must_use]
-    pub fn age(&self) -> Duration {
-        Duration::from_millis(time::now().0.saturating_sub(self.began.0))
     }
 }
 
@@ -178,6 +164,27 @@ impl FileUpload {
     pub fn resume(&mut self, secret: [u8; 32], progress: Progress) -> Result<(), Error> {
         (self.sealer, self.expires_at) = (sealer(&secret, &progress)?, expiry(&self.file, &progress));
         (self.secret, self.progress) = (secret, progress);
+        Ok(())
+    }
+
+    /// Goes on from a checkpoint. If that is for another version of the file or too old, withdraws its upload and
+    /// begins a new one. `secret` is that of [`FileUpload::resume`].
+    ///
+    /// # Errors
+    /// Like [`FileUpload::resume`].
+    pub async fn continue_from(&mut self, secret: [u8; 32], checkpoint: &Checkpoint) -> Result<(), Error> {
+        let saved = checkpoint.read();
+        if let Some(saved) = &saved {
+            self.resume(secret, saved.progress)?;
+            let max_age = self.file.lifetime.unwrap_or(Duration::MAX).min(Checkpoint::MAX_AGE);
+            if saved.version == checkpoint.version && saved.id == self.id() && saved.progress.age() < max_age {
+                return Ok(());
+            }
+        }
+        self.resume(secret, Progress::begin())?;
+        if let Some(saved) = saved {
+            withdraw(&self.transfers, saved.id, saved.progress).await;
+        }
         Ok(())
     }
 
@@ -238,7 +245,8 @@ impl FileUpload {
         self.outbox.send(&self.recipients, Outgoing::pointer(&self.pointer(), finished).lifetime(lifetime))
     }
 
-    /// Withdraws the upload if it has begun, unless recipients may know of it. Returns whether it has.
+    /// Withdraws the upload if it has begun, unless recipients may know of it. Returns whether that is done
+    /// within three seconds. If it is not, the client keeps trying until it is closed.
     pub async fn abandon(&self) -> bool {
         withdraw(&self.transfers, self.id(), self.progress).await
     }
@@ -311,7 +319,8 @@ fn expiry(file: &OutgoingFile, progress: &Progress) -> Option<Instant> {
 
 async fn withdraw(transfers: &Transfers, id: AttachmentId, progress: Progress) -> bool {
     let is_due = progress.chunk_bytes > 0 && progress.finished.is_none();
-    is_due && matches!(timeout(WITHDRAWAL_TIMEOUT, transfers.withdraw(id)).await, Ok(Ok(())))
+    let withdrawal = move |transfers: Transfers| async move { transfers.withdraw(id).await };
+    is_due && matches!(timeout(CLEANUP_GRACE, transfers.clean_up(withdrawal)).await, Ok(Ok(true)))
 }
 
 fn check_size(bytes: u64, limit: u64) -> Result<(), Error> {

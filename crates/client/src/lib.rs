@@ -26,7 +26,7 @@
 // | `order` | holds a message back while an earlier one of its sender may still come |
 // | `acknowledgments` | asks the relay to delete handled blobs, again after a reconnect if necessary |
 // | `requests` | refuses senders, over the connection on which a client receives |
-// | `files`, `download` | send and fetch one attachment |
+// | `files`, `download`, `disk` | send and fetch one attachment, and keep on disk what lets another process go on |
 // | `transfers`, `pipeline`, `window` | the requests about attachments, and their connection |
 // | `error`, `reasons` | why something fails, and what the relay's refusals mean |
 //
@@ -39,6 +39,7 @@ mod client;
 #[doc(hidden)]
 pub mod connection;
 mod dialer;
+mod disk;
 mod download;
 #[doc(hidden)]
 pub mod error;
@@ -86,7 +87,8 @@ pub use waystation_wire::blob::MessageId;
 /// Finer control than most applications need. The commands `send` and `receive` use all of it.
 pub mod advanced {
     pub use crate::assembly::Incomplete;
-    pub use crate::files::{FileUpload, Progress};
+    pub use crate::download::Partial;
+    pub use crate::files::{Checkpoint, FileUpload, Progress};
     pub use crate::inbox::{Event, Wanted};
     pub use crate::outbox::MAX_RECIPIENTS;
     pub use crate::requests::{Answer, Request};

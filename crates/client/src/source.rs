@@ -6,6 +6,12 @@ use std::io::{self, Read, Seek, SeekFrom};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use waystation_domain::digest;
+use waystation_platform::file;
+
+/// The bytes that are read at once to hash the contents.
+const BLOCK_BYTES: u64 = 1 << 20;
+
 /// Contents that are read chunk by chunk, and perhaps more than once.
 pub trait Source: Send + Sync {
     /// Returns the number of bytes.
@@ -16,6 +22,18 @@ pub trait Source: Send + Sync {
     /// # Errors
     /// If they cannot be read, or are no longer the same.
     fn read(&self, offset: u64, length: usize) -> io::Result<Bytes>;
+
+    /// Returns a hash that changes with the contents, by which a checkpoint recognises them. By default it reads them.
+    ///
+    /// # Errors
+    /// Like [`Source::read`].
+    fn version(&self) -> io::Result<[u8; 32]> {
+        let size = self.size();
+        (0..size).step_by(BLOCK_BYTES as usize).try_fold([0; 32], |hash, offset| {
+            let block = self.read(offset, BLOCK_BYTES.min(size - offset) as usize)?;
+            Ok(digest(&[&hash, &block]))
+        })
+    }
 }
 
 impl Source for Bytes {
@@ -57,5 +75,9 @@ impl Source for Unchanging {
             return Err(io::Error::other("the file has changed while it was being sent"));
         }
         read.map(|()| data.into())
+    }
+
+    fn version(&self) -> io::Result<[u8; 32]> {
+        Ok(digest(&[file::version(&self.metadata).as_bytes()]))
     }
 }

@@ -9,8 +9,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::sync::{Mutex, OwnedMutexGuard, mpsc, oneshot, watch};
-use tokio::time::{Instant, timeout};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::TaskTracker;
 
 use super::dialer::Dialer;
 use super::error::{Error, Refusal};
@@ -31,6 +33,12 @@ const MIN_CHUNK_BYTES: usize = 32 << 10;
 /// How long an upload that was refused waits for the answers to its other chunks.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The time that a cleanup gets even if the client is closed.
+pub(super) const CLEANUP_GRACE: Duration = Duration::from_secs(3);
+
+/// The time that a cleanup gets at most. By then, the relay deletes an unfinished upload by itself.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(86_400);
+
 /// A client's access to attachments. Clones share the connection, which ends with the last of them.
 #[derive(Debug, Clone)]
 pub struct Transfers {
@@ -41,6 +49,11 @@ pub struct Transfers {
     users: Weak<()>,
     turns: Arc<Mutex<()>>,
     stop: Arc<DropGuard>,
+    /// The uploads and cleanups, for which the connection stays open when the client closes.
+    pub(super) tasks: TaskTracker,
+    /// Cancelled when the client is closed, or when only cleanups still have a clone. Those have no guard.
+    pub(super) closing: CancellationToken,
+    _closing_guard: Option<Arc<DropGuard>>,
 }
 
 /// The right to send the requests for chunks, which transfers get in the order in which they have asked for it.
@@ -79,7 +92,19 @@ impl Transfers {
         let pipeline = Pipeline::new(dialer, outbox, shared.clone());
         let users = Arc::downgrade(&pipeline.users);
         tokio::spawn(pipeline.run(received, stop.clone()));
-        Self { own_id, options, requests, shared, users, turns: Arc::default(), stop: stop.drop_guard().into() }
+        let closing = CancellationToken::new();
+        Self {
+            own_id,
+            options,
+            requests,
+            shared,
+            users,
+            turns: Arc::default(),
+            stop: stop.drop_guard().into(),
+            tasks: TaskTracker::new(),
+            _closing_guard: Some(closing.clone().drop_guard().into()),
+            closing,
+        }
     }
 
     pub(super) fn in_use(&self) -> InUse {
@@ -210,8 +235,34 @@ impl Transfers {
         }
     }
 
-    /// Closes the connection. All later requests fail, also those of the clones.
+    /// Runs requests that free the relay in a task of their own, so that they outlast a caller who stops waiting, and an
+    /// outage. The task returns whether they have succeeded.
+    pub(super) fn clean_up<F>(&self, requests: impl FnOnce(Self) -> F) -> JoinHandle<bool>
+    where
+        F: Future<Output = Result<(), Error>> + Send + 'static,
+    {
+        let requests = timeout(CLEANUP_TIMEOUT, requests(Self { _closing_guard: None, ..self.clone() }));
+        let grace = sleep(CLEANUP_GRACE);
+        let closing = self.closing.clone();
+        let options = self.options.clone();
+        self.tasks.spawn(async move {
+            let ended = tokio::select! {
+                ended = requests => ended,
+                () = async { grace.await; closing.cancelled().await } => return false,
+            };
+            if let Ok(Err(error)) = &ended {
+                options.observer.warn(&format!("the relay keeps an upload until it expires: {error}"));
+            }
+            matches!(ended, Ok(Ok(())))
+        })
+    }
+
+    /// Gives up the uploads, lets them clean up, and closes the connection. All later requests fail, also those of the
+    /// clones.
     pub(super) async fn close(&self) {
+        self.closing.cancel();
+        self.tasks.close();
+        self.tasks.wait().await;
         self.stop.token().cancel();
         self.requests.closed().await;
     }

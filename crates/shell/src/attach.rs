@@ -13,14 +13,17 @@ use futures::future::{BoxFuture, Shared, join_all};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::checkpoint::{ANNOUNCED, Checkpoint, MAX_AGE};
+use super::checkpoint;
 use super::input::Attached;
 use super::outcomes::{AFTER_FAILURE, INTERRUPTED, Outcome, Recipients, Sent, unless_stopped};
-use super::partial::remove;
 use super::status::Status;
-use waystation_client::advanced::{FileUpload, Progress, Turn};
-use waystation_client::{AttachmentId, Client, Error, Observer, OutgoingFile};
+use waystation_client::advanced::{Checkpoint, FileUpload, Progress, Turn};
+use waystation_client::{Client, Error, Observer, OutgoingFile};
 use waystation_domain::digest;
+use waystation_platform::file::remove;
+
+/// The value of [`Progress::stored`] once all pointers are stored too, so that the file may have been fetched.
+const ANNOUNCED: u32 = u32::MAX;
 
 /// Sends the attachments of one command.
 pub(super) struct Attacher {
@@ -51,11 +54,6 @@ pub(super) struct Upload {
     announced: Option<Vec<waystation_client::Outcome>>,
 }
 
-/// Returns the function that keeps a checkpoint up to date, if there is one.
-fn saver(checkpoint: Option<&Checkpoint>) -> impl Fn(AttachmentId, Progress) {
-    move |id, progress| checkpoint.iter().for_each(|checkpoint| checkpoint.write(id, progress))
-}
-
 impl Attacher {
     /// Stores a file at the relay. The result, which may be a failure, must be passed to [`Attacher::announce`].
     pub(super) async fn upload(&self, contents: Attached, path: Option<&Path>, turn: Turn) -> anyhow::Result<Upload> {
@@ -69,7 +67,7 @@ impl Attacher {
                 if file.progress().stored == ANNOUNCED {
                     return Ok(());
                 }
-                file.store(Some(turn), saver(checkpoint.as_ref())).await
+                file.store(Some(turn), Checkpoint::saver(checkpoint.as_ref())).await
             } => stored.err(),
         };
         Ok(Upload { file, checkpoint, failure, announced: None })
@@ -79,7 +77,7 @@ impl Attacher {
     pub(super) async fn announce(&self, mut uploads: Vec<Upload>) -> Vec<Sent> {
         let is_wanted = !self.stop.is_cancelled() && !self.recipients.are_all_failed();
         let announce = |Upload { file, checkpoint, .. }: &mut Upload| {
-            unless_stopped(file.announce(saver(checkpoint.as_ref())), &self.stop)
+            unless_stopped(file.announce(Checkpoint::saver(checkpoint.as_ref())), &self.stop)
         };
         let stored = uploads.iter_mut().take_while(|upload| is_wanted && upload.failure.is_none());
         let mut announced = join_all(stored.map(announce)).await.into_iter();
@@ -89,10 +87,7 @@ impl Attacher {
         for mut upload in uploads {
             upload.announced = announced.next();
             let (outcomes, may_continue) = match &upload.announced {
-                Some(outcomes) => {
-                    let failures = || outcomes.iter().filter_map(|outcome| outcome.result.as_ref().err());
-                    (self.recipients.conclude(outcomes), failures().next().is_some() && failures().all(may_pass))
-                }
+                Some(outcomes) => (self.recipients.conclude(outcomes), Checkpoint::is_needed_after(outcomes)),
                 None => {
                     let (cause, may_pass) = match &upload.failure {
                         _ if self.stop.is_cancelled() => (INTERRUPTED.to_owned(), is_terminated),
@@ -117,8 +112,8 @@ impl Attacher {
             let again = if checkpoint.is_some() { "run the same command again to continue, or " } else { "" };
             self.status.warn(&format!("the relay keeps the upload: {again}delete it with --withdraw {id}"));
         } else if is_sent {
-            saver(checkpoint.as_ref())(id, Progress { stored: ANNOUNCED, ..file.progress() });
-            self.done.borrow_mut().extend(checkpoint.map(|checkpoint| checkpoint.path));
+            Checkpoint::saver(checkpoint.as_ref())(id, Progress { stored: ANNOUNCED, ..file.progress() });
+            self.done.borrow_mut().extend(checkpoint.map(|checkpoint| checkpoint.path().to_owned()));
         } else {
             let is_cleared = match &announced {
                 Some(announced) => tokio::select! {
@@ -132,7 +127,7 @@ impl Attacher {
             if !is_cleared {
                 self.status.warn(&format!("the relay keeps the file until it expires or you pass --withdraw {id}"));
             }
-            checkpoint.iter().for_each(|checkpoint| self.forget(&checkpoint.path));
+            checkpoint.iter().for_each(|checkpoint| self.forget(checkpoint.path()));
         }
         Sent { outcomes, size: file.size().unwrap_or(0), attachment: Some(id) }
     }
@@ -157,12 +152,13 @@ impl Attacher {
             Attached::File(file) => {
                 let path = std::path::absolute(path.unwrap_or("-".as_ref()))?;
                 let hash = digest(&[b"checkpoint", &self.secret, path.as_os_str().as_encoded_bytes()]);
-                let opened = self.folders.iter().find_map(|folder| Checkpoint::open(folder, hash, &file.metadata).ok());
+                let opened = self.folders.iter().find_map(|folder| checkpoint::open(folder, hash, &*file).ok());
                 if opened.is_none() {
                     let advice = "set XDG_STATE_HOME to a writable directory";
                     self.status.warn(&format!("a later run cannot continue this upload; {advice}"));
                 }
-                checkpoint = opened.flatten().filter(|checkpoint| !self.done.borrow().contains(&checkpoint.path));
+                checkpoint =
+                    opened.flatten().filter(|checkpoint| self.done.borrow().iter().all(|it| it != checkpoint.path()));
                 OutgoingFile::from_source(name, file)
             }
             Attached::Small(bytes) => OutgoingFile::new(name, bytes),
@@ -170,23 +166,9 @@ impl Attacher {
         };
         let file = file.media_type(&self.media_type).lifetime(self.lifetime);
         let mut file = self.client.upload(&self.recipients.for_upload(), file)?;
-        if let Some((earlier, is_same_file)) = checkpoint.as_ref().and_then(Checkpoint::read) {
-            file.resume(self.secret, earlier)?;
-            if is_same_file && earlier.age() < MAX_AGE.min(self.lifetime.unwrap_or(MAX_AGE)) {
-                return Ok((file, checkpoint));
-            }
-            file.abandon().await;
+        if let Some(checkpoint) = &checkpoint {
+            file.continue_from(self.secret, checkpoint).await?;
         }
-        file.resume(self.secret, Progress::begin())?;
         Ok((file, checkpoint))
-    }
-}
-
-/// Whether a pointer has failed only for a lost connection or a signal, so that a later run may send it.
-fn may_pass(error: &Error) -> bool {
-    match error {
-        Error::EarlierFailed(earlier) => may_pass(earlier),
-        Error::Expired => false,
-        other => other.may_have_arrived(),
     }
 }

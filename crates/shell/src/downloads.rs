@@ -16,8 +16,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::folder::Folder;
 use super::output::describe;
-use super::partial::Partial;
-use waystation_client::advanced::Turn;
+use waystation_client::advanced::{Partial, Turn};
 use waystation_client::{Client, ClientId, Error, Message};
 use waystation_platform::backoff::Backoff;
 
@@ -29,10 +28,6 @@ const MAX_RUNNING: usize = 32;
 
 /// The time after which a download lets the others have their turns, if there are any.
 const TURN: Duration = Duration::from_secs(2);
-
-/// A download is synced after this many bytes or a hundredth of the file, whichever is more, and at least once
-/// in the time of a turn.
-const COMMIT_BYTES: u64 = 1 << 20;
 
 /// The bounds of the pause after a failure.
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);
@@ -257,36 +252,16 @@ async fn take_turn(
         }
         _ => return Ok(Ended::Done(None)),
     };
-    let (opened, size) = (message.clone(), pointer.size);
-    let mut partial = match spawn_blocking(move || folder.download(&opened, size)).await?? {
-        // The chunk of an empty file is fetched too, because its sender may have withdrawn it.
-        Some(partial) if !partial.is_whole() || pointer.size == 0 => partial,
-        whole => return Ok(Ended::Done(whole)),
+    let opened = message.clone();
+    let size = pointer.size;
+    let Some(partial) = spawn_blocking(move || folder.download(&opened, size)).await?? else {
+        return Ok(Ended::Done(None));
     };
-    let (first, began) = ((partial.received() / u64::from(pointer.chunk_bytes)) as u32, Instant::now());
     let (download, turn) = client.download(&message).zip(turn).context("the download has no turn")?;
-    let mut download = download.chunks(first..pointer.chunks()).patience(Duration::ZERO, Duration::ZERO).in_turn(turn);
-    let (mut end, mut synced_at) = (pointer.offset(first), began);
-    let commit = |mut partial: Partial, end| spawn_blocking(move || partial.commit(0..end).map(|()| partial));
-    loop {
-        let data = match download.next().await {
-            Ok(Some(data)) => data,
-            Err(error) if end == pointer.offset(first) => return Err(error.into()),
-            // A failure after some progress counts only if the next turn meets it again.
-            Ok(None) | Err(_) => break,
-        };
-        let offset = end;
-        end += data.len() as u64;
-        partial = spawn_blocking(move || partial.write(offset, &data).map(|()| partial)).await??;
-        if end >= partial.received() + COMMIT_BYTES.max(pointer.size / 100) || synced_at.elapsed() >= TURN {
-            (partial, synced_at) = (commit(partial, end).await??, Instant::now());
-        }
-        if began.elapsed() >= TURN && is_crowded.load(Ordering::Relaxed) {
-            download.wind_down();
-        }
-    }
-    drop(download);
-    let partial = commit(partial, end).await??;
+    let mut download = download.patience(Duration::ZERO, Duration::ZERO).in_turn(turn);
+    let began = Instant::now();
+    // A failure after some progress counts only if the next turn meets it again.
+    let partial = download.write_to(partial, || began.elapsed() >= TURN && is_crowded.load(Ordering::Relaxed)).await?;
     Ok(if partial.is_whole() { Ended::Done(Some(partial)) } else { Ended::Progressed })
 }
 

@@ -13,23 +13,19 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use rustix::fs::{CWD, RenameFlags, renameat_with, statvfs};
 use rustix::io::Errno;
 
 use super::names::safe_name;
-use super::partial::{Partial, is_older, lock, remove};
-use waystation_client::advanced::{Chunk, Incomplete};
+use waystation_client::advanced::{Chunk, Incomplete, Partial};
 use waystation_client::{ClientId, Message, MessageId};
 use waystation_domain::digest;
+use waystation_platform::file::{is_older, lock, remove};
 
 /// The most incomplete messages on disk, and the most of one sender. The chunks of further ones stay at the relay.
 const MAX_PARTS: usize = 1024;
 const MAX_PARTS_PER_SENDER: usize = 64;
-
-/// A hidden file that has not been written for this long is abandoned.
-const MAX_IDLE: Duration = Duration::from_secs(30 * 86_400);
 
 /// Files of the same name are numbered up to here, and get a random number after that.
 const MAX_NUMBER: u32 = 10_000;
@@ -123,7 +119,7 @@ impl Folder {
 
     /// Lists the abandoned hidden files with their senders.
     pub(super) fn abandoned(&self) -> io::Result<Vec<(ClientId, PathBuf)>> {
-        Ok(self.hidden()?.into_iter().filter(|(_, path)| is_older(path, MAX_IDLE)).collect())
+        Ok(self.hidden()?.into_iter().filter(|(_, path)| is_older(path, Partial::MAX_IDLE)).collect())
     }
 
     /// Opens the file into which an attachment is fetched. Returns `None` if the attachment is saved already.

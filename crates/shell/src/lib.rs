@@ -11,7 +11,7 @@
 //! | `input`, `regular` | the files and streams that are sent; reads one version of a file that may change |
 //! | `attach`, `checkpoint` | uploads an attachment; lets a later run continue that |
 //! | `downloads` | fetches and releases attachments in the background |
-//! | `folder`, `partial`, `names` | the directory of `--output`, its unfinished files, and safe names |
+//! | `folder`, `names` | the directory of `--output` with its unfinished files, and safe names |
 //! | `exec`, `queue` | runs a command for each received message; the messages that wait for it |
 //! | `refusing` | refuses senders at the relay |
 //! | `output` | the forms in which a received message is written |
@@ -32,7 +32,6 @@ mod key;
 mod names;
 mod outcomes;
 mod output;
-mod partial;
 pub mod process;
 mod queue;
 mod receive;

@@ -14,6 +14,8 @@ use bytes::Bytes;
 use foldhash::quality::RandomState;
 
 use waystation_client::advanced::Source;
+use waystation_domain::digest;
+use waystation_platform::file;
 
 /// The bytes that one hash covers. The hashes of a file of 4 GiB then take half a megabyte.
 const BLOCK_BYTES: u64 = 64 * 1024;
@@ -108,6 +110,10 @@ impl Source for Regular {
 
     fn read(&self, offset: u64, length: usize) -> io::Result<Bytes> {
         self.read_at(offset, length as u64).map(Bytes::from)
+    }
+
+    fn version(&self) -> io::Result<[u8; 32]> {
+        Ok(digest(&[file::version(&self.metadata).as_bytes()]))
     }
 }
 

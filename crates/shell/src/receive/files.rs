@@ -12,10 +12,10 @@ use crate::downloads::{Report, Stage, is_gone};
 use crate::exec::STREAM_PATIENCE;
 use crate::folder::Kept;
 use crate::output::{GONE, describe};
-use crate::partial::remove;
 use crate::status::note;
 use waystation_client::advanced::{BlobId, Chunk, Event, Incomplete};
 use waystation_client::{ClientId, Error, Message, Observer};
+use waystation_platform::file::remove;
 
 impl Receiver {
     /// Decides what becomes of an attachment.

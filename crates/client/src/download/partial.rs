@@ -2,13 +2,11 @@
 //!
 //! Behind the room for its contents, the file lists the ranges that are on disk, as pairs of 64-bit offsets. A range is
 //! listed only after its bytes are synced. Once they cover the contents, the list is cut off, so a file of exactly the
-//! right size is whole. A lock keeps two commands that share a folder from writing at once.
+//! right size is whole. A lock keeps two processes that share a folder from writing at once.
 
-use std::fs::{self, File, TryLockError};
-use std::io::{self, ErrorKind};
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
-use std::path::Path;
 use std::time::Duration;
 
 use bytes::Buf;
@@ -19,16 +17,25 @@ const ENTRY_BYTES: u64 = 16;
 /// The most entries. A piece that continues an entry needs no new one.
 const MAX_RANGES: usize = 16_384;
 
-pub(super) struct Partial {
+/// An unfinished file, which knows its missing parts even after a crash.
+#[derive(Debug)]
+pub struct Partial {
     file: File,
     size: u64,
     ranges: Vec<Range<u64>>,
 }
 
 impl Partial {
-    /// Reads the list in a file from [`lock`], or begins one if the file is new.
-    pub(super) fn new(file: File, size: u64) -> io::Result<Self> {
-        let (length, list_at) = (file.metadata()?.len(), size.next_multiple_of(ENTRY_BYTES));
+    /// A file that has not been written for this long is abandoned.
+    pub const MAX_IDLE: Duration = Duration::from_secs(30 * 86_400);
+
+    /// Reads the list in a file for `size` bytes, or begins one if the file is new. Lock the file before you write.
+    ///
+    /// # Errors
+    /// If the file cannot be read or extended.
+    pub fn new(mut file: File, size: u64) -> io::Result<Self> {
+        let length = file.metadata()?.len();
+        let list_at = size.next_multiple_of(ENTRY_BYTES);
         if length == size {
             return Ok(Self { file, size, ranges: std::iter::once(0..size).collect() });
         }
@@ -36,34 +43,47 @@ impl Partial {
             file.set_len(list_at + ENTRY_BYTES)?;
         }
         let mut list = vec![0; length.saturating_sub(list_at).min(ENTRY_BYTES * MAX_RANGES as u64) as usize];
-        file.read_exact_at(&mut list, list_at)?;
+        file.seek(SeekFrom::Start(list_at))?;
+        file.read_exact(&mut list)?;
         let entries = list.as_chunks::<{ ENTRY_BYTES as usize }>().0.iter().map(|entry| entry.as_slice());
         let ranges = entries.map(|mut it| it.get_u64()..it.get_u64()).collect();
         Ok(Self { file, size, ranges })
     }
 
     /// Returns the number of bytes before the first gap.
-    pub(super) fn received(&self) -> u64 {
+    #[must_use]
+    pub fn received(&self) -> u64 {
         let mut ranges = self.ranges.clone();
         ranges.sort_by_key(|range| range.start);
         ranges.iter().fold(0, |end, range| if range.start <= end { end.max(range.end) } else { end })
     }
 
-    pub(super) fn is_whole(&self) -> bool {
+    /// Whether no byte is missing.
+    #[must_use]
+    pub fn is_whole(&self) -> bool {
         self.received() == self.size
     }
 
-    pub(super) fn has_room(&self) -> bool {
+    /// Whether the list can take another range.
+    #[must_use]
+    pub fn has_room(&self) -> bool {
         self.ranges.len() < MAX_RANGES
     }
 
     /// Writes bytes, which count only once their range is passed to [`Partial::commit`].
-    pub(super) fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.file.write_all_at(data, offset)
+    ///
+    /// # Errors
+    /// If the disk is full, for example.
+    pub fn write(&mut self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.file.seek(SeekFrom::Start(offset))?;
+        self.file.write_all(data)
     }
 
     /// Makes a written range durable.
-    pub(super) fn commit(&mut self, new: Range<u64>) -> io::Result<()> {
+    ///
+    /// # Errors
+    /// If the file cannot be written or synced.
+    pub fn commit(&mut self, new: Range<u64>) -> io::Result<()> {
         self.file.sync_data()?;
         let touching = self.ranges.iter().position(|old| old.start <= new.end && new.start <= old.end);
         let index = touching.unwrap_or(self.ranges.len());
@@ -77,30 +97,11 @@ impl Partial {
         }
         self.file.sync_data()
     }
-}
 
-/// Opens or creates a private file, and locks it. Returns `None` if another process has the lock and `waits` is false,
-/// or if that process has moved or deleted the file meanwhile.
-pub(super) fn lock(path: &Path, waits: bool) -> io::Result<Option<File>> {
-    let file = File::options().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)?;
-    match file.try_lock() {
-        Err(TryLockError::WouldBlock) if waits => file.lock()?,
-        Err(TryLockError::WouldBlock) => return Ok(None),
-        // Some network file systems have no locks, and a single command needs none.
-        Ok(()) | Err(TryLockError::Error(_)) => {}
+    /// Returns a handle that keeps the file locked after this value has been dropped.
+    pub(super) fn share_lock(&self) -> io::Result<File> {
+        self.file.try_clone()
     }
-    let inode = file.metadata()?.ino();
-    Ok(path.metadata().is_ok_and(|now| now.ino() == inode).then_some(file))
-}
-
-/// Deletes a file if it exists.
-pub(super) fn remove(path: &Path) -> io::Result<()> {
-    fs::remove_file(path).or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
-}
-
-/// Whether a file has not been written for this long.
-pub(super) fn is_older(path: &Path, age: Duration) -> bool {
-    path.metadata().and_then(|found| found.modified()).is_ok_and(|time| time.elapsed().is_ok_and(|idle| idle > age))
 }
 
 #[cfg(test)]
@@ -114,7 +115,8 @@ mod tests {
         fn a_file_is_whole_exactly_when_its_committed_pieces_cover_it(
             pieces in prop::collection::vec((0..20_usize, 1..12_usize, any::<bool>()), 60),
         ) {
-            let (file, mut covered) = (waystation_platform::unnamed_file()?, [false; 20]);
+            let file = waystation_platform::unnamed_file()?;
+            let mut covered = [false; 20];
             let reopen = || Partial::new(file.try_clone()?, 20);
             for (start, length, is_killed) in pieces {
                 let (mut partial, end) = (reopen()?, 20.min(start + length));
@@ -125,6 +127,7 @@ mod tests {
                 }
                 prop_assert_eq!(reopen()?.is_whole(), covered == [true; 20]);
             }
+            (&file).rewind()?;
             prop_assert!(covered != [true; 20] || io::read_to_string(&file)? == "abcdefghijklmnopqrst");
         }
     }
