@@ -11,9 +11,9 @@ import { forJoining } from './tree.js'
 /** @typedef {Awaited<ReturnType<typeof mls.generateKeyPackage>>} Package A key package with its secrets. */
 /** @typedef {(id: string, signatureKey: string) => boolean} IsListed */
 
-export const suite = await mls.getCiphersuiteImpl(
-  mls.getCiphersuiteFromName('MLS_128_DHKEMX25519_AES128GCM_SHA256_Ed25519')
-)
+// To resist a quantum computer, choose 'MLS_256_XWING_AES256GCM_SHA512_Ed25519' before the group is founded.
+const SUITE = 'MLS_128_DHKEMX25519_AES128GCM_SHA256_Ed25519'
+export const suite = await mls.getCiphersuiteImpl(mls.getCiphersuiteFromName(SUITE))
 // By default, ts-mls cannot read a line that is five commits or eleven lines late. member.js erases old epochs itself.
 const keyRetentionConfig = {
   retainKeysForEpochs: Infinity, retainKeysForGenerations: 1000, maximumForwardRatchetSteps: 1000
