@@ -2,6 +2,7 @@
 
 mod files; // attachments
 mod receiving; // acknowledgments and the end of the backlog
+mod resuming; // transfers that are cancelled or continued
 mod sending; // order, failures and failover
 mod tokens; // sources of tokens, and renewal
 mod vectors; // the test vectors, which the JavaScript library shares
