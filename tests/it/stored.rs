@@ -23,7 +23,7 @@ use waystation::store::{Mailboxes, Moment, RocksStore};
 use crate::postgres::database::Database;
 use crate::support::admin::admin;
 use crate::support::cluster::all_meet;
-use crate::support::mailbox::{proof_by, with};
+use crate::support::mailbox::{pose_as_release_0_6, proof_by, with};
 use crate::support::postgres::Server;
 use crate::support::vault::registration_by;
 use crate::support::{LONG_TIMEOUT, TestMailbox, TestNode, TestVault, get, on_disk, until_async};
@@ -172,6 +172,7 @@ async fn only_undelivered_blobs_get_a_receipt(node: &TestNode, sender: &mut Test
 }
 
 async fn repeats_are_kept_out(node: &TestNode, sender: &mut TestMailbox, gone: &Value) {
+    pose_as_release_0_6(node).await;
     for message in list(&gone[1]) {
         sender.store(text(message), text(&gone[0]), b"repeat").await;
     }

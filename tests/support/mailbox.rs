@@ -263,3 +263,10 @@ pub async fn expect_only_new(nodes: &[TestNode]) {
     recipient.expect_blob(b"new").await;
     recipient.settle().await;
 }
+
+/// Makes a node announce release 0.6.0, so that it knows a retry by its id alone, as all releases up to that one did.
+pub async fn pose_as_release_0_6(node: &TestNode) {
+    node.node().membership.announce_version("0.6.0").await;
+    let is_announced = || node.node().cluster.view.borrow().members.values().any(|it| it.info.version == "0.6.0");
+    super::until("the node's view has the version", is_announced).await;
+}

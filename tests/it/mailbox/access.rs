@@ -17,7 +17,7 @@ async fn a_claimed_mailbox_is_read_acknowledged_and_purged_by_its_owner_only() {
 
     let mut impostor = TestMailbox::device(node.public, &proven_id(1), &id('d')).await;
     assert_eq!(impostor.purge().await, 0);
-    impostor.send_message("s", &device_message(&proven_id(1), "d", "d", 1)).await;
+    impostor.send_message("s", &device_message(&proven_id(1), "d", &id('d'), 1)).await;
     impostor.expect_status("s", "Failed").await;
     impostor.store("it may send", &id('c'), b"x").await;
     until("the impostor only sends", || node.node().metrics.mailbox.send_only.get() == 1).await;

@@ -103,7 +103,7 @@ async fn invalid_requests_are_refused_in_their_order() {
         (revocation("nobody", 1), 0, "malformed"),
         (recovery_proof("no hash", 1), 0, "malformed"),
         (device_message(&a, "phone", &long, 1), 0, "malformed"),
-        (device_message(&id('b'), "phone", "laptop", 1), 0, "not_owner"),
+        (device_message(&id('b'), "phone", &id('2'), 1), 0, "not_owner"),
         (json!({"type": "Later"}), 1, "unsupported"),
         (handshake(&a), 0, "unsupported"),
     ];
@@ -166,10 +166,10 @@ async fn each_quota_has_its_reason() {
     client.is_refused(&update(&id('c')), b"x", "mailbox_full").await;
     client.is_refused(&update(&id('e')), &vec![0; 1_048_000], "node_full").await;
     for device in 0..64 {
-        client.send("sync", &device_message(&id('a'), "phone", &device.to_string(), 1), b"").await;
+        client.send("sync", &device_message(&id('a'), "phone", &format!("{device:064x}"), 1), b"").await;
         client.expect_stored("sync").await;
     }
-    client.is_refused(&device_message(&id('a'), "phone", "one more", 1), b"", "too_many_devices").await;
+    client.is_refused(&device_message(&id('a'), "phone", &id('f'), 1), b"", "too_many_devices").await;
 }
 
 #[tokio::test]
@@ -189,7 +189,7 @@ async fn a_client_under_the_name_of_another_key_is_told_that_it_is_not_the_owner
     owner.expect_stored("proof").await;
     let mut stranger = Application::open(node.public, handshake(&proven_id(1))).await;
     assert_eq!(stranger.backlog().await.1, "not_owner");
-    let sync = device_message(&proven_id(1), "phone", "laptop", 1);
+    let sync = device_message(&proven_id(1), "phone", &id('2'), 1);
     for request in [json!({"type": "PurgeRequest"}), sync, recovery_proof(&id('c'), 2)] {
         stranger.is_refused(&request, b"", "not_owner").await;
     }
@@ -204,7 +204,7 @@ async fn everything_that_needs_the_store_is_unavailable_without_it() {
     let node = TestNode::start(&[on_disk(folder.path()), backend].concat()).await;
     let mut client = Application::idle(node.public, proof(1)).await;
     database.stop();
-    let requests = |client: &str| [json!({"type": "PurgeRequest"}), device_message(client, "phone", "laptop", 1)];
+    let requests = |client: &str| [json!({"type": "PurgeRequest"}), device_message(client, "phone", &id('2'), 1)];
     let connected = async {
         let query = json!({"type": "RecoveryProofQuery", "key_hashes": [id('c')]});
         for request in requests(&proven_id(1)).iter().chain(&[update(&id('b')), recovery_proof(&id('c'), 1), query]) {

@@ -39,7 +39,7 @@ async fn each_copy_is_an_ordinary_blob_with_its_own_prefix_repeats_and_receipts(
         sender.send("frame", &with(multicast("m", 2, None), json!({"prefix_bytes": 2})), b"0:1:body").await;
         assert_eq!(answers(&mut sender, "m0 m1").await, "Stored Stored");
     }
-    sender.store("m0", &member(0), b"a repeat by itself").await;
+    sender.store("m0", &member(0), b"0:body").await;
     assert_eq!(Application::open(nodes[0].public, handshake(&member(0))).await.backlog().await.0, [b"0:body"]);
     let mut old = TestMailbox::plain(nodes[1].public, &member(1)).await;
     let blob = old.expect_blob(b"1:body").await;

@@ -1,13 +1,15 @@
 //! A blob that was written to a key reaches only that key, also if the key has never connected.
 
 use serde_json::{Value, json};
+use waystation::domain::principal::Principal;
 
+use crate::admission::{SECRET, token};
 use crate::support::admin::printed;
 use crate::support::application::{Application, handshake, update};
 use crate::support::backends::{apply, on_both_backends};
 use crate::support::mailbox::{proof, proven_id, with};
 use crate::support::regions::Regions;
-use crate::support::{TestNode, http, id, on_disk, until_async};
+use crate::support::{Socket, TestNode, http, id, on_disk, until_async};
 
 async fn sender(node: &TestNode) -> Application {
     Application::idle(node.public, with(handshake(&id('a')), json!({"to_keys": true}))).await
@@ -81,10 +83,51 @@ async fn only_an_id_that_is_said_to_be_a_key_is_bound() {
     let node = TestNode::start(&[]).await;
     assert_eq!(post(&node, &proven_id(1)).await, 201);
     assert_eq!(backlog(&node, handshake(&proven_id(1))).await.0, [b"x"]);
-    let mut sender = sender(&node).await;
-    for no_key in ["bob".to_owned(), proven_id(1).to_uppercase()] {
-        sender.is_refused(&update(&no_key), b"x", "malformed").await;
+}
+
+async fn is_bound(node: &TestNode, id: &str) -> bool {
+    node.node().cluster.claims.key_here(&Principal::mailbox_client(id)).await.unwrap().is_some()
+}
+
+#[apply(on_both_backends)]
+#[tokio::test]
+async fn of_a_group_only_the_keys_whose_copies_have_room_are_bound() {
+    for limit in ["RELAY_SUBJECT_MAX_STORAGE_BYTES", "RELAY_MAX_STORAGE_BYTES"] {
+        let node = TestNode::start(&[SECRET, (limit, "2000000")]).await;
+        let socket = Socket::open(node.public, &format!("/?access_token={}", token("alice")), None).await.unwrap();
+        let mut sender = Application::attempt_on(socket, with(handshake(&id('a')), json!({"to_keys": true}))).await;
+        sender.expect("HandshakeAck").await;
+        sender.backlog().await;
+        let copies =
+            Vec::from_iter((1..=10).map(|seed| json!({"recipient_id": proven_id(seed), "message_id": "copy"})));
+        sender.send("frame", &json!({"type": "MulticastUpdate", "recipients": copies}), &vec![0; 550_000]).await;
+        let mut stored = Vec::new();
+        for _ in 1..=10 {
+            stored.push(sender.next().await.payload["status"] == "Stored");
+        }
+        assert_eq!(node.count_blobs(), 3, "{limit}");
+        for (seed, is_stored) in (1..).zip(stored) {
+            assert_eq!(is_bound(&node, &proven_id(seed)).await, is_stored, "{limit}, key {seed}");
+        }
     }
+}
+
+#[tokio::test]
+async fn a_blob_that_its_mailbox_or_its_chain_refuses_binds_no_key() {
+    let node = TestNode::start(&[("RELAY_MAX_STORAGE_PER_USER", "100000")]).await;
+    let bob = proven_id(1);
+    let large = vec![0; 60_000];
+    let mut sender = sender(&node).await;
+    sender.send("large", &with(update(&bob), json!({"chain": "start"})), &large).await;
+    sender.send("small", &with(update(&bob), json!({"chain": "continue"})), b"x").await;
+    sender.expect_refusal("large", "sender_share").await;
+    sender.expect_refusal("small", "out_of_order").await;
+    http(node.public, "POST", &format!("/v1/mailboxes/{bob}?to_key=true")).body(large).send().await.expect(409);
+    assert!(!is_bound(&node, &bob).await);
+
+    sender.send("small", &with(update(&bob), json!({"chain": "start"})), b"x").await;
+    sender.expect_stored("small").await;
+    only_the_key_reads(&node, 1).await;
 }
 
 #[tokio::test]

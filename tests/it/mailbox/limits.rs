@@ -159,13 +159,13 @@ async fn too_long_names_are_refused() {
     let node = TestNode::start(&[]).await;
     let mut client = TestMailbox::plain(node.public, &id('a')).await;
     let (most, more) = ("n".repeat(256), "n".repeat(257));
-    client.store(&most, &most, b"x").await;
+    client.store(&most, &id('b'), b"x").await;
     client.update("1", &more, b"x").await;
     client.expect_status("1", "Failed").await;
-    let named = json!({"type": "EncryptedUpdate", "recipient_id": "b", "sender_id": more, "ciphertext": []});
+    let named = json!({"type": "EncryptedUpdate", "recipient_id": id('b'), "sender_id": more, "ciphertext": []});
     client.send_message("2", &named).await;
     client.expect_status("2", "Failed").await;
-    client.send_message("3", &device_message(&id('a'), "", &more, 1)).await;
+    client.send_message("3", &device_message(&id('a'), &more, &id('d'), 1)).await;
     client.expect_status("3", "Failed").await;
 }
 
@@ -174,7 +174,7 @@ async fn too_long_names_are_refused() {
 async fn the_devices_of_a_client_with_messages_are_limited() {
     let node = TestNode::start(&[]).await;
     let mut client = TestMailbox::plain(node.public, &id('a')).await;
-    let sync = |device: usize| device_message(&id('a'), "d", &device.to_string(), 1);
+    let sync = |device: usize| device_message(&id('a'), "d", &format!("{device:064x}"), 1);
     for device in 0..64 {
         client.send_message(&format!("{device}"), &sync(device)).await;
         client.expect_status(&format!("{device}"), "Stored").await;

@@ -8,6 +8,7 @@ mod challenges; // proofs that are valid on one connection
 mod cluster; // blobs on several nodes
 mod evacuation; // blobs of a node that is removed
 mod evacuation_order; // recipients that read while their blobs move
+mod full; // the setting that the log names when a mailbox has no room
 mod groups; // one frame for many mailboxes, and chains of blobs
 mod inline; // blobs that travel with their announcement
 mod keys; // blobs for a key that has never connected
@@ -16,6 +17,7 @@ mod lifetimes; // blobs that expire when their sender says
 mod limits; // sizes, quotas, rates and lifetimes
 mod messages; // each message of the protocol
 mod missed_purges; // purges that reach a store late, or by another node
+mod names; // which mailbox an id names, and which messages are retries
 mod noise; // encrypted connections
 mod out_of_order; // messages behind the cursor
 mod posts; // blobs by HTTP

@@ -157,29 +157,99 @@ async fn a_key_does_not_get_around_a_refusal_by_the_names_that_it_gives() {
     }
 }
 
+/// Connects with a token of this subject, and without deliveries.
+async fn admitted(node: &TestNode, subject: &str, handshake: Value) -> Application {
+    let socket = Socket::open(node.public, &format!("/?access_token={}", token(subject)), None).await.unwrap();
+    let mut client = Application::attempt_on(socket, with(handshake, json!({"send_only": true}))).await;
+    client.expect("HandshakeAck").await;
+    client.backlog().await;
+    client
+}
+
+/// Sends the owner a new message with a token. All keys give the same `sender_id`.
+async fn write_as(node: &TestNode, subject: &str, handshake: Value, contents: u8) {
+    let message_id = rand::random::<u64>().to_string();
+    let mut sender = admitted(node, subject, handshake).await;
+    sender.send(&message_id, &with(update(&proven_id(OWNER)), json!({"sender_id": "alice"})), &[contents]).await;
+    sender.expect_stored(&message_id).await;
+}
+
+/// Returns the ids of the waiting blobs by their contents, at a relay that requires tokens.
+async fn waiting_with_token(node: &TestNode) -> Vec<(u8, String)> {
+    let socket = Socket::open(node.public, &format!("/?access_token={}", token("owner")), None).await.unwrap();
+    let mut owner = Application::attempt_on(socket, proof(OWNER)).await;
+    owner.expect("HandshakeAck").await;
+    let mut blobs = Vec::new();
+    loop {
+        let frame = owner.next().await;
+        if frame.payload["type"] == "CaughtUp" {
+            blobs.sort_unstable();
+            return blobs;
+        }
+        blobs.push((frame.contents[0], frame.id));
+    }
+}
+
+async fn contents_with_token(node: &TestNode) -> Vec<u8> {
+    waiting_with_token(node).await.into_iter().map(|(contents, _)| contents).collect()
+}
+
+/// Refuses the sender of the blob with the lowest contents.
+async fn refuse_with_token(node: &TestNode, more: Value) {
+    let (_, blob) = waiting_with_token(node).await.remove(0);
+    ask(&mut admitted(node, "owner", proof(OWNER)).await, &with(refusal_of(&blob), more)).await;
+}
+
+#[apply(on_both_backends)]
+#[tokio::test(flavor = "multi_thread")]
+async fn with_admission_a_refusal_spares_the_other_keys_of_the_user() {
+    let nodes = TestNode::cluster(2, &[SECRET]).await;
+    all_settle(&nodes).await;
+    let write_both = async || {
+        for node in &nodes {
+            write_as(node, "alice", proof(PEST), PEST).await;
+            write_as(node, "alice", proof(FRIEND), FRIEND).await;
+        }
+    };
+    write_both().await;
+    refuse_with_token(&nodes[0], json!({})).await;
+    write_both().await;
+    write_as(&nodes[1], "alice", with(proof(PEST), json!({"routing_token": id('7')})), PEST).await;
+    assert_eq!(contents_with_token(&nodes[0]).await, [FRIEND; 4]);
+}
+
 #[tokio::test]
-async fn with_admission_a_new_key_does_not_get_around_a_refusal() {
+async fn with_admission_nobody_gets_a_key_refused_by_giving_its_name() {
     let node = TestNode::start(&[SECRET]).await;
-    let connect = async |subject, seed| {
-        let socket = Socket::open(node.public, &format!("/?access_token={}", token(subject)), None).await.unwrap();
-        let mut client = Application::attempt_on(socket, proof(seed)).await;
-        client.expect("HandshakeAck").await;
-        client
+    let post = async |subject: &str, name: &str| {
+        let path = format!("/v1/mailboxes/{}?sender_id={name}", proven_id(OWNER));
+        let bearer = format!("Bearer {}", token(subject));
+        http(node.public, "POST", &path).header("Authorization", &bearer).body(vec![PEST]).send().await.expect(201);
     };
-    let write = async |subject, seed| {
-        let mut sender = connect(subject, seed).await;
-        sender.backlog().await;
-        sender.store("m", &proven_id(OWNER), &[seed]).await;
+    let write_junk = async || {
+        write_as(&node, "mallory", handshake(&proven_id(FRIEND)), PEST).await;
+        post("alice", &proven_id(FRIEND)).await;
+        post("alice", "").await;
     };
-    write("pest", PEST).await;
-    let mut owner = connect("owner", OWNER).await;
-    let blob = owner.expect_blob(&[PEST]).await.id;
-    owner.backlog().await;
-    ask(&mut owner, &refusal_of(&blob)).await;
-    write("pest", 9).await;
-    write("friend", FRIEND).await;
-    owner.expect_blob(&[FRIEND]).await;
-    assert_eq!(node.count_blobs(), 1);
+    write_junk().await;
+    write_as(&node, "alice", proof(FRIEND), FRIEND).await;
+    for _ in 0..3 {
+        refuse_with_token(&node, json!({})).await;
+    }
+    write_junk().await;
+    write_as(&node, "alice", proof(FRIEND), FRIEND).await;
+    assert_eq!(contents_with_token(&node).await, [FRIEND; 2]);
+}
+
+#[tokio::test]
+async fn a_new_key_does_not_get_around_the_refusal_of_a_whole_user() {
+    let node = TestNode::start(&[SECRET]).await;
+    write_as(&node, "pest", proof(PEST), PEST).await;
+    write_as(&node, "pest", proof(8), 8).await;
+    refuse_with_token(&node, json!({"whole_user": true})).await;
+    write_as(&node, "pest", proof(9), 9).await;
+    write_as(&node, "friend", proof(FRIEND), FRIEND).await;
+    assert_eq!(contents_with_token(&node).await, [FRIEND]);
 }
 
 #[apply(on_both_backends)]

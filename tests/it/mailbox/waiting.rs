@@ -4,11 +4,13 @@ use std::ops::Range;
 
 use serde_json::json;
 use waystation::admin::proto::DrainRequest;
+use waystation::observe::problems::Kind;
 
 use crate::support::admin::{LONG_DRAIN, admin};
 use crate::support::application::{Application, handshake};
 use crate::support::backends::{apply, on_both_backends};
 use crate::support::metrics::counter_is;
+use crate::support::problems::listed;
 use crate::support::{TestMailbox, TestNode, id, on_disk, until};
 
 /// No second message passes while a test runs.
@@ -60,6 +62,7 @@ async fn only_so_many_requests_wait_and_acknowledgments_pass_them() {
         client.update(&number.to_string(), &format!("{number:064x}"), b"x").await;
     }
     client.expect_status("1024", "Failed").await;
+    assert_eq!(listed(&node, Kind::LimitReached).await.subject, "RELAY_RATE_LIMIT");
     client.acknowledge(&blob, "ReceivedByRecipient").await;
     let metrics = &node.node().metrics.mailbox;
     counter_is(|| metrics.acknowledged.get(), 1).await;
@@ -83,4 +86,43 @@ async fn a_query_counts_once_for_each_fifty_hashes_and_waits_for_its_own_rate() 
     counter_is(|| node.node().metrics.mailbox.rate_limited.get(), 1).await;
     admin(&node).await.drain(DrainRequest { stay: true, ..LONG_DRAIN }).await.unwrap();
     client.expect_type("RecoveryProofResponse").await;
+}
+
+#[tokio::test]
+async fn a_frame_takes_only_its_own_size_of_the_memory_for_all_that_waits() {
+    let node = TestNode::start(&[ONE_A_MINUTE, ("RELAY_TRANSIT_BYTES", "4MiB")]).await;
+    let mut client = TestMailbox::quiet(node.public, &id('a')).await;
+    client.store("first", &id('b'), b"x").await;
+    for number in 0..600 {
+        client.update(&number.to_string(), &id('b'), b"x").await;
+    }
+    // Half of the budget has room for two of these beside the small ones.
+    for message_id in ["fits", "fits too", "dropped"] {
+        client.update(message_id, &id('b'), &vec![0; 300_000]).await;
+    }
+    client.expect_status("dropped", "Failed").await;
+    assert_eq!(listed(&node, Kind::LimitReached).await.subject, "RELAY_TRANSIT_BYTES");
+}
+
+#[tokio::test]
+async fn a_frame_that_is_dropped_for_its_size_raises_a_problem() {
+    let node = TestNode::start(&[("RELAY_MAX_MESSAGE_SIZE", "4096")]).await;
+    TestMailbox::plain(node.public, &id('a')).await.update("m", &id('b'), &[0; 4096]).await;
+    assert_eq!(listed(&node, Kind::LimitReached).await.subject, "RELAY_MAX_MESSAGE_SIZE");
+}
+
+#[tokio::test]
+async fn a_blob_that_is_refused_after_its_sender_has_left_raises_a_problem() {
+    let node = TestNode::start(&[ONE_A_MINUTE, ("RELAY_MAX_BLOBS_PER_USER", "1")]).await;
+    write_and_leave(&node, 0..2).await;
+    admin(&node).await.drain(DrainRequest { stay: true, ..LONG_DRAIN }).await.unwrap();
+    assert_eq!(listed(&node, Kind::LimitReached).await.subject, "RELAY_MAX_BLOBS_PER_USER");
+}
+
+#[tokio::test]
+async fn a_blob_that_is_too_large_for_its_recipient_raises_a_problem() {
+    let node = TestNode::start(&[("RELAY_MAX_MESSAGE_SIZE", "65536"), ("RELAY_SEND_QUEUE_BYTES", "131072")]).await;
+    Application::idle(node.public, handshake(&id('a'))).await.store("m", &id('b'), &vec![255; 60_000]).await;
+    let _recipient = TestMailbox::plain(node.public, &id('b')).await;
+    assert_eq!(listed(&node, Kind::LimitReached).await.subject, "RELAY_SEND_QUEUE_BYTES");
 }

@@ -90,7 +90,7 @@ impl Database {
     pub async fn store_in_silence(&self, message_id: &str, body: &'static [u8]) {
         let blob = NewBlob {
             mailbox: MailboxKey::blobs(&id('b')),
-            message: MessageKey::of(&id('a'), &id('b'), message_id),
+            message: MessageKey::of(&id('a'), &id('b'), message_id).of_contents(body),
             rank: 0,
             from: SenderKey([1; 16]),
             // The sender id `S`, after its length.

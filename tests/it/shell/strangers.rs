@@ -3,6 +3,7 @@
 use serde_json::json;
 
 use super::{Shell, json_lines};
+use crate::admission::{SECRET, token};
 use crate::support::application::{Application, handshake};
 use crate::support::mailbox::{proof, with};
 use crate::support::{TestMailbox, post};
@@ -103,4 +104,18 @@ async fn nothing_is_sent_to_a_key_whose_id_is_a_routing_token_until_that_key_has
     assert_eq!((node.count_blobs(), shell.bobs_mail().await), (0, String::new()));
     shell.send_to_bob("secret").await;
     assert_eq!(shell.bobs_mail().await, "secret\n");
+}
+
+#[tokio::test]
+async fn with_tokens_a_refusal_covers_one_key_unless_it_is_for_the_whole_user() {
+    let (_node, mut shell) = Shell::at_new_node(&[SECRET]).await;
+    shell.set("WAYSTATION_TOKEN", &token("one user"));
+    let alice = shell.id("alice").await;
+    for (pest, option, arrives) in [("laptop", "", "alice\n"), ("phone", "--whole-user", "")] {
+        send(&shell, pest).await;
+        shell.succeeds(&format!("{RECEIVE} --from {alice} --refuse others {option}")).await;
+        send(&shell, pest).await;
+        send(&shell, "alice").await;
+        assert_eq!(shell.bobs_mail().await, arrives);
+    }
 }

@@ -5,7 +5,7 @@ use serde_json::Value;
 use tokio_tungstenite::tungstenite::Error;
 
 use super::{expected_in, folders_with, integer, list, start_cluster, text, unpack_nodes};
-use crate::support::mailbox::proven_id;
+use crate::support::mailbox::{pose_as_release_0_6, proven_id};
 use crate::support::socket::Socket;
 use crate::support::{TestMailbox, TestNode, id, until};
 
@@ -20,6 +20,7 @@ async fn moved_blobs_arrive_once_and_in_order_and_acknowledgments_delete_them() 
         let mailboxes: Vec<_> = list(&expected["mailboxes"]).iter().map(text).collect();
 
         // The first blob of each mailbox has moved, so only its forwarding entry can keep the repeat out.
+        pose_as_release_0_6(&nodes[0]).await;
         let mut sender = TestMailbox::plain(nodes[0].public, text(&expected["sender"])).await;
         for mailbox in &mailboxes {
             sender.store("0", mailbox, b"repeat").await;
