@@ -99,10 +99,11 @@ def test_without_lines_each_database_names_its_nodes(watch):
 
 
 def test_a_dismissed_database_leaves_the_map_with_its_nodes(watch):
-    page, admin = watch.page, watch.cluster.nodes[0].addresses["ADMIN"]
+    page = watch.page
     lost = page.locator(".database .store-id").last.text_content()
     expect(page.locator('#problems [data-kind="node_lost"]')).to_contain_text(lost)
-    watch.cluster.run("admin", "--addr", admin, "dismiss", lost).finish(60)
+    expect(page.locator(".node")).to_have_count(4)
+    watch.admin(watch.cluster.nodes[0], "dismiss", lost)
     expect(page.locator(".node > b")).to_have_text(["eu-1", "eu-3"])
     expect(page.locator(".database .state")).to_have_text("serving")
     expect(page.locator("#problems-title")).to_have_text("No problems")

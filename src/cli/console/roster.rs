@@ -10,7 +10,7 @@ use super::databases::{Database, databases};
 use super::history::SPAN;
 use super::node::Reading;
 use super::series::{CLIENTS, FEDERATION_UP, MAX_STORED_BYTES, is_on_database, label_of, stored_bytes};
-use waystation_admin::proto::{ListMembersResponse, Member, NodeMetrics, Peer, PeerState, Vitals};
+use waystation_admin::proto::{ListMembersResponse, Member, NodeMetrics, Peer, PeerState, Problem, Vitals};
 use waystation_domain::clock::Millis;
 use waystation_observe::problems::Kind;
 
@@ -104,7 +104,7 @@ impl Roster {
         }
         let most = nodes.len() + MAX_ABSENT;
         let problems = reading.problems.problems.iter();
-        let lost = problems.filter(|problem| problem.kind == Kind::NodeLost.name());
+        let lost = problems.filter(|problem| misses_node(problem));
         let lost = lost.map(|problem| {
             let state = if problem.drained { State::Left } else { State::Down };
             absent_node(problem.subject.clone(), state, Millis(problem.since_ms))
@@ -148,6 +148,11 @@ impl Roster {
     pub fn is_live(&self, id: &str) -> bool {
         self.nodes.iter().any(|node| node.id == id && !matches!(node.state, State::Left | State::Down))
     }
+}
+
+/// The same kind of problem reports a database without nodes, which must not appear as a node.
+fn misses_node(Problem { kind, subject, detail, .. }: &Problem) -> bool {
+    kind == Kind::NodeLost.name() && !detail.contains(&format!("the database {subject}"))
 }
 
 fn live_node(member: &Member, reading: &Reading, now: Millis) -> Node {
@@ -219,7 +224,7 @@ fn federated(cluster: &Peer, nodes: &[NodeMetrics], before: &[Federated], now: M
 #[cfg(test)]
 mod tests {
     use super::*;
-    use waystation_admin::proto::{ListProblemsResponse, Problem};
+    use waystation_admin::proto::ListProblemsResponse;
 
     fn reading(members: &[(&str, bool)], lost: &[&str]) -> Reading {
         let member = |&(id, draining): &(&str, bool)| Member { node_id: id.to_owned(), draining, ..Member::default() };
