@@ -28,6 +28,16 @@ WORDS = """(bubbles) => bubbles.map((bubble) => {
     return bubble.matches(".photo") ? "photo" : [...bubble.childNodes].find((node) => node instanceof Text).data;
 })"""
 
+# These stand in for a photo that takes long to shrink, and for a disk that takes long to save.
+NEVER_SHRINK = "() => { window.createImageBitmap = () => new Promise(() => {}); }"
+SHRINK_ON_DEMAND = """() => {
+    const [decode, { promise, resolve }] = [createImageBitmap, Promise.withResolvers()];
+    Object.assign(window, { shrink: resolve, createImageBitmap: (file) => promise.then(() => decode(file)) });
+}"""
+NEVER_SAVE = "() => { IDBObjectStore.prototype.get = () => ({}); }"
+SCROLL_UP = "(view) => view.scrollTo(0, -view.scrollHeight)"
+TALL = "\n".join(["line"] * 40)
+
 
 class Chat:
     """What `make chat` starts, and a browser."""
@@ -48,8 +58,14 @@ class Chat:
 
         until("the chat runs", runs, 2 * TIMEOUT_SECONDS)
 
-    def new_device(self, user: str) -> Page:
-        page = self._browser.new_page(viewport={"width": 320, "height": 640})
+    def signal(self, node: int, number: signal.Signals) -> None:
+        children = Path(f"/proc/{self.process.pid}/task/{self.process.pid}/children").read_text().split()
+        name = f"RELAY_NODE_ID=chat-{node}".encode()
+        [pid] = [pid for pid in children if name in Path(f"/proc/{pid}/environ").read_bytes()]
+        os.kill(int(pid), number)
+
+    def new_device(self, user: str, has_touch: bool = False) -> Page:
+        page = self._browser.new_page(viewport={"width": 320, "height": 640}, has_touch=has_touch)
         page.set_default_timeout(TIMEOUT_SECONDS * 1000)
         page.add_init_script(KEEP_SOCKETS)
         page.goto(f"{URL}/{user}")
@@ -232,6 +248,135 @@ def test_the_history_is_shown_while_signing_in_fails_and_the_page_then_connects(
     expect(banner).to_be_hidden()
 
 
+def test_the_banner_does_not_show_the_page_of_a_proxy(users):
+    alice = users[0]
+    page = "<html><title>502 Bad Gateway</title></html>"
+    alice.route("**/session?*", lambda route: route.fulfill(status=502, content_type="text/html", body=page))
+    alice.reload()
+    expect(alice.get_by_role("alert")).to_have_text("The server cannot be reached (status 502).")
+    alice.unroute_all()
+    expect(alice.locator("#state")).to_have_text("connected")
+
+
+def test_a_photo_and_two_texts_outlast_a_reload_while_the_photo_is_shrunk(users):
+    alice, bob, _ = users
+    alice.evaluate(NEVER_SHRINK)
+    alice.locator("#photo").evaluate(PICK_PHOTO)
+    _type(alice, "First words")
+    _type(alice, "Second words")
+    alice.reload()
+    expect(bob.get_by_text("Second words")).to_be_visible()
+    assert _last(bob, 3) == ["photo", "First words", "Second words"]
+    expect(bob.locator(".photo").last.locator("img")).to_have_js_property("naturalWidth", 1600)
+
+
+def test_a_reload_before_anything_is_saved_sends_the_texts_and_shows_the_photo_as_not_sent(users):
+    alice, bob, _ = users
+    expect(alice.locator(".sending")).to_have_count(0)
+    alice.evaluate(NEVER_SAVE)
+    alice.locator("#photo").evaluate(PICK_PHOTO)
+    for text in ("Unsaved one", "Unsaved two"):
+        alice.fill("#text", text)
+        alice.press("#text", "Enter")
+    alice.reload()
+    expect(bob.get_by_text("Unsaved two")).to_be_visible()
+    assert _last(bob, 3) == ["Second words", "Unsaved one", "Unsaved two"]
+    expect(alice.locator(".photo.failed")).to_contain_text("Not sent")
+
+
+def test_a_caption_that_waits_for_its_photo_does_not_return_to_the_field(users):
+    alice, bob, _ = users
+    alice.evaluate(SHRINK_ON_DEMAND)
+    alice.locator("#photo").evaluate(PICK_PHOTO)
+    _type(alice, "Patient words")
+    _open(alice, "Everyone")
+    _open(alice, "Bob")
+    expect(alice.locator("#text")).to_have_value("")
+    alice.evaluate("shrink()")
+    expect(bob.get_by_text("Patient words")).to_be_visible()
+    assert _last(bob, 2) == ["photo", "Patient words"]
+
+
+def test_a_message_that_arrives_below_the_view_has_a_sign_and_stays_unread(users):
+    alice, bob, _ = users
+    write(alice, f"{TALL} to scroll")
+    expect(bob.get_by_text("to scroll")).to_be_in_viewport()
+    bob.locator("#conversation").evaluate(SCROLL_UP)
+    write(alice, "Far below")
+    news = bob.get_by_role("button", name="New messages", exact=True)
+    expect(news).to_be_visible()
+    expect(bob.get_by_text("Far below")).not_to_be_in_viewport()
+    _open(bob, "Everyone")
+    expect(bob.locator(".unread", has_text="Alice")).to_have_count(1)
+    _open(bob, "Alice")
+    expect(bob.get_by_text("Far below")).to_be_in_viewport()
+    expect(news).to_be_hidden()
+
+
+def test_a_message_that_is_inserted_above_the_view_has_a_sign_that_leads_to_it(users):
+    alice, bob, carol = users
+    for page in users:
+        _open(page, "Everyone")
+    with _offline(carol):
+        _type(carol, "Far above")
+        write(alice, f"{TALL} between")
+        expect(bob.get_by_text("line between")).to_be_in_viewport()
+    news = bob.get_by_role("button", name="New messages", exact=True)
+    expect(news).to_be_visible()
+    write(alice, "In plain view")
+    expect(bob.get_by_text("In plain view")).to_be_in_viewport()
+    news.click()
+    expect(bob.get_by_text("Far above")).to_be_in_viewport()
+    expect(news).to_be_hidden()
+
+
+def test_a_chat_opens_at_its_first_unread_message_or_at_its_end_wherever_the_last_one_was_scrolled(users):
+    alice, bob, _ = users
+    _open(alice, "Bob")
+    for text in ("First unread", f"{TALL} at last"):
+        write(alice, text)
+    expect(bob.get_by_text("line at last")).to_be_attached()
+    bob.locator("#conversation").evaluate(SCROLL_UP)
+    _open(bob, "Alice")
+    expect(bob.get_by_text("First unread")).to_be_in_viewport()
+    bob.locator("#conversation").evaluate(SCROLL_UP)
+    _open(bob, "Everyone")
+    expect(bob.get_by_text("In plain view")).to_be_in_viewport()
+    _open(bob, "Alice")
+
+
+def test_on_a_phone_enter_breaks_the_line_and_the_first_line_keeps_its_indentation(chat, users):
+    with chat.new_device("carol", has_touch=True) as phone:
+        _open(phone, "Bob")
+        phone.locator("#text").press_sequentially("  indented\nbelow")
+        expect(phone.locator("#text")).to_have_value("  indented\nbelow")
+        phone.tap("#send")
+        expect(phone.locator(".sent")).to_have_count(1)
+    arrived = users[1].locator(".received", has_text="indented")
+    expect(arrived).to_be_attached()
+    assert arrived.evaluate_all(WORDS) == ["  indented\nbelow"]
+
+
+def test_the_warning_of_missing_messages_ends_when_they_arrive(chat, users):
+    alice, bob, _ = users
+    write(alice, "Seen before")
+    expect(bob.get_by_text("Seen before")).to_be_visible()
+    bob.goto("about:blank")
+    write(alice, "Held back")
+    node = int(re.search(r":(\d+)", alice.locator("#state").get_attribute("title"))[1]) - PORT
+    warning = bob.locator(".warning", has_text="Some messages of Alice have not arrived")
+    chat.signal(node, signal.SIGSTOP)
+    try:
+        write(alice, "Gone ahead")
+        bob.goto(f"{URL}/bob/")
+        expect(warning).to_be_visible()
+    finally:
+        chat.signal(node, signal.SIGCONT)
+    expect(bob.get_by_text("Held back")).to_be_visible()
+    expect(warning).to_have_count(0)
+    assert _last(bob, 3) == ["Seen before", "Held back", "Gone ahead"]
+
+
 def test_the_chat_fits_a_small_phone(users):
     for page in users:
         assert page.evaluate("[...document.querySelectorAll('main > *')].every((one) => one.scrollWidth <= innerWidth)")
@@ -250,9 +395,7 @@ def test_a_restart_with_open_pages_warns_of_no_device(chat, users):
 
 def test_the_banner_about_a_dead_node_ends(chat, users):
     alice = users[0]
-    children = Path(f"/proc/{chat.process.pid}/task/{chat.process.pid}/children").read_text().split()
-    [second] = [pid for pid in children if b"RELAY_NODE_ID=chat-2" in Path(f"/proc/{pid}/environ").read_bytes()]
-    os.kill(int(second), signal.SIGKILL)
+    chat.signal(2, signal.SIGKILL)
     alice.reload()
     expect(alice.locator("#error")).to_contain_text("the backlog is incomplete")
     expect(alice.locator("#error")).to_be_hidden()

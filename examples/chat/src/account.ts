@@ -47,6 +47,8 @@ export function fetchUsers(): Promise<User[]> {
 
 async function request<Answer>(method: string, path: string): Promise<Answer> {
   const response = await fetch(path, { method, signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS) });
-  if (!response.ok) throw new Error(await response.text());
-  return (await response.json()) as Answer;
+  if (response.ok) return (await response.json()) as Answer;
+  // The server gives its reasons as plain text, whereas a proxy in front of it answers with a whole page.
+  const isPage = response.headers.get("Content-Type")?.startsWith("text/html");
+  throw new Error(isPage ? `The server cannot be reached (status ${response.status}).` : await response.text());
 }

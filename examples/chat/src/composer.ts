@@ -1,16 +1,34 @@
 // The field for text, and the button for photos and videos.
 
 import { HOME } from "./account";
-import { write } from "./messages";
+import * as history from "./history";
+import { type Draft, write } from "./messages";
 import { element, openChat, showError } from "./view";
 
-const MAX_PHOTO_PIXELS = 1600;
+/** The history takes a moment to save a message. Until then it is kept here too, where saving takes no time. */
+const UNSAVED = `${HOME}unsaved`;
+
+type Unsaved = history.Content & { id: string };
 
 export function setUpComposer(author: string): void {
-  const [form, field] = [element<HTMLFormElement>("composer"), element<HTMLTextAreaElement>("text")];
-  // A photo takes a moment to shrink, and its caption must not overtake it.
+  const form = element<HTMLFormElement>("composer");
+  const field = element<HTMLTextAreaElement>("text");
+
+  // A large file takes longer to save than its caption, which must not overtake it.
   let last = Promise.resolve();
-  const inTurn = (step: () => Promise<void>) => (last = last.then(step).catch(showError));
+  function save(draft: Draft & Unsaved): void {
+    const forget = () => keepUnsaved(unsaved().filter(({ id }) => id !== draft.id));
+    last = last.then(() => write(author, draft)).catch(showError).then(forget);
+  }
+
+  function send(content: history.Content, file?: Pick<Draft, "media" | "original">): void {
+    const message = { ...content, id: crypto.randomUUID() };
+    save({ ...message, ...file });
+    keepUnsaved([...unsaved(), message]);
+  }
+
+  // If a reload has come too soon even for that, a text is still sent, and a file is shown as not sent.
+  for (const message of unsaved()) save({ ...message, status: message.kind === "text" ? "sending" : "failed" });
 
   // Each chat has its own draft, which stays with this tab across a reload.
   const draftOf = (chat: string) => `${HOME}draft ${chat}`;
@@ -18,39 +36,34 @@ export function setUpComposer(author: string): void {
   addEventListener("chatchange", () => (field.value = sessionStorage.getItem(draftOf(openChat)) ?? ""));
 
   field.onkeydown = (event) => {
-    if (event.key !== "Enter" || event.shiftKey || event.isComposing) return;
+    // The keyboard of a phone has no Shift+Enter, so there Enter breaks the line and only the button sends.
+    if (event.key !== "Enter" || event.shiftKey || event.isComposing || matchMedia("(pointer: coarse)").matches) return;
     event.preventDefault();
     form.requestSubmit();
   };
   form.onsubmit = (event) => {
     event.preventDefault();
-    const [chat, draft, text] = [openChat, field.value, field.value.trim()];
+    // Blank lines at either end go, and the first line keeps its indentation.
+    const text = field.value.trimEnd().replace(/^\s*\n/, "");
+    if (text) send({ chat: openChat, kind: "text", text });
     field.value = "";
-    void inTurn(async () => {
-      if (text) await write(author, { chat, kind: "text", text });
-      // Until now, a reload would have brought the text back as a draft.
-      if (sessionStorage.getItem(draftOf(chat)) === draft) sessionStorage.removeItem(draftOf(chat));
-    });
+    sessionStorage.removeItem(draftOf(openChat));
   };
 
   const picker = element<HTMLInputElement>("photo");
   element("attach").onclick = () => picker.click();
   picker.onchange = () => {
-    const [chat, file] = [openChat, picker.files?.[0]];
+    const file = picker.files?.[0];
     picker.value = "";
-    if (file?.type.startsWith("video/")) void inTurn(() => write(author, { chat, kind: "video", media: file }));
-    else if (file) void inTurn(async () => write(author, { chat, kind: "photo", media: await shrink(file) }));
+    if (file?.type.startsWith("video/")) send({ chat: openChat, kind: "video" }, { media: file });
+    else if (file) send({ chat: openChat, kind: "photo" }, { original: file });
   };
 }
 
-/** Drawing a photo anew also removes its metadata, such as the place where it was taken. */
-async function shrink(file: File): Promise<Blob> {
-  const image = await createImageBitmap(file);
-  const scale = Math.min(1, MAX_PHOTO_PIXELS / Math.max(image.width, image.height));
-  const canvas = new OffscreenCanvas(Math.ceil(image.width * scale), Math.ceil(image.height * scale));
-  // JPEG has no transparency, and would turn it black.
-  const context = Object.assign(canvas.getContext("2d")!, { fillStyle: "white" });
-  context.fillRect(0, 0, canvas.width, canvas.height);
-  context.drawImage(image, 0, 0, canvas.width, canvas.height);
-  return canvas.convertToBlob({ type: "image/jpeg", quality: 0.85 });
+function unsaved(): Unsaved[] {
+  return JSON.parse(sessionStorage.getItem(UNSAVED) ?? "[]") as Unsaved[];
+}
+
+function keepUnsaved(messages: Unsaved[]): void {
+  sessionStorage.setItem(UNSAVED, JSON.stringify(messages));
 }

@@ -42,6 +42,12 @@ export interface Entry extends Content {
   isAddressed?: boolean;
   /** The ids of the copies that wait in the library's outbox for room in a mailbox. */
   copies?: string[];
+  /** The number that the sending device has given to a message. */
+  sequence?: number;
+  /** The numbers of the messages that a warning misses. It ends when they have all arrived. */
+  gap?: { from: string; first: number; count: number };
+  /** A photo as the user has picked it, until it is shrunk. */
+  original?: Blob;
   /** A photo that came inside its message, as older versions of the chat send it. */
   photo?: Blob;
   /** The photo or video of an attachment. */
@@ -77,8 +83,8 @@ export async function amend(entry: Entry, news: (known: Entry) => Partial<Entry>
   });
 }
 
-export async function warn(id: string, chat: string, text: string, position?: number): Promise<void> {
-  await add({ id, chat, kind: "text", text, time: Date.now(), author: "", status: "warning", position });
+export async function warn(id: string, chat: string, text: string, more?: Partial<Entry>): Promise<void> {
+  await add({ id, chat, kind: "text", text, time: Date.now(), author: "", status: "warning", ...more });
 }
 
 /** Saves the outcome of a copy that had to wait. */
@@ -121,7 +127,12 @@ function latest(): Entry[] {
   const oldest = sorted.splice(0, sorted.length - MAX_ENTRIES).map(({ id }) => id);
   for (const id of oldest) entries.delete(id);
   if (oldest.length > 0) void delMany(oldest, store);
-  return sorted;
+  return sorted.filter(({ gap }) => !gap || !isFilled(gap, sorted));
+}
+
+function isFilled({ from, first, count }: NonNullable<Entry["gap"]>, all: Entry[]): boolean {
+  const isInGap = ({ id, sequence = -1 }: Entry) => sequence >= first && sequence < first + count && id.startsWith(from);
+  return all.filter(isInGap).length >= count;
 }
 
 async function change(id: string, edit: (entry?: Entry) => Entry): Promise<Entry> {

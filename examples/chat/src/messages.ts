@@ -13,14 +13,16 @@ const MAX_POSITION = 2 ** 52;
 
 type Incoming = Message & { attachment?: Attachment };
 type Notice = { title: string; body: string };
+export type Draft = history.Content & Partial<Pick<history.Entry, "id" | "status" | "media" | "original">>;
 
 /** Puts a message into the history, from which outgoing.ts sends it. */
-export async function write(author: string, content: history.Content & { media?: Blob }): Promise<void> {
-  if (content.media && content.media.size > MAX_MEDIA_BYTES) {
-    throw new Error(`A ${content.kind} may have at most ${MAX_MEDIA_BYTES / 1e6} MB.`);
+export async function write(author: string, draft: Draft): Promise<void> {
+  const file = draft.media ?? draft.original;
+  if (file && file.size > MAX_MEDIA_BYTES) {
+    throw new Error(`A ${draft.kind} may have at most ${MAX_MEDIA_BYTES / 1e6} MB.`);
   }
-  typing.reset(content.chat);
-  await history.add({ ...content, id: crypto.randomUUID(), time: Date.now(), author, status: "sending" });
+  typing.reset(draft.chat);
+  await history.add({ id: crypto.randomUUID(), status: "sending", ...draft, time: Date.now(), author });
 }
 
 /** Saves a message, and returns its notification if it deserves one. If this throws, the library tries again later. */
@@ -36,8 +38,10 @@ export async function receive(directory: Directory, message: Incoming): Promise<
   const chat = isMine || content.chat === GROUP ? content.chat : author;
   // Typing notices expire by design, and are numbered apart from the other messages.
   if (message.missing > 0 && content.kind !== "typing") {
-    const [id, before] = [`${message.from} ${message.id} missing`, content.position && content.position - 1];
-    await history.warn(id, chat, `Some messages of ${author} have not arrived.`, before);
+    const id = `${message.from} ${message.id} missing`;
+    const position = content.position && content.position - 1;
+    const gap = { from: message.from, first: message.sequence - message.missing, count: message.missing };
+    await history.warn(id, chat, `Some messages of ${author} have not arrived.`, { position, gap });
   }
   typing.heard({ chat, author, isTyping: content.kind === "typing" });
 
@@ -45,7 +49,7 @@ export async function receive(directory: Directory, message: Incoming): Promise<
   if (!kind) return;
   const handle = attachment && attachment.size <= MAX_MEDIA_BYTES ? attachment.handle : undefined;
   const entry = { ...content, kind, chat, author, handle, id: `${message.from} ${content.id || message.id}` };
-  const isNew = await history.add({ ...entry, status: isMine ? "synced" : "received" });
+  const isNew = await history.add({ ...entry, sequence: message.sequence, status: isMine ? "synced" : "received" });
   // The file is too large, or its sender has uploaded it again after a reload.
   if (attachment && (await history.find(entry.id))?.handle !== attachment.handle) await attachment.release();
   const body = preview(entry);

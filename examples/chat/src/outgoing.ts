@@ -7,6 +7,7 @@ import { HOME } from "./account";
 import type { Directory } from "./directory";
 import * as history from "./history";
 import { preview } from "./messages";
+import * as photos from "./photos";
 import { pause, RETRY_MS } from "./retry";
 import { showError, showProgress } from "./view";
 
@@ -40,6 +41,7 @@ export class Outgoing {
   async #attempt({ id, chat, kind }: history.Entry): Promise<boolean> {
     const isListed = this.directory.refresh().then(() => true, () => false);
     await navigator.locks.request(`${HOME}${chat} ${LANES[kind]}`, async () => {
+      if (kind === "photo") await photos.prepare(id);
       await Promise.race([isListed, pause(LIST_MS)]);
       const entry = await history.find(id);
       if (entry && isDue(entry)) await this.#address(entry);

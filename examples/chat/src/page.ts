@@ -10,6 +10,7 @@ import * as history from "./history";
 import { Media } from "./media";
 import { receive, write } from "./messages";
 import { Outgoing } from "./outgoing";
+import * as photos from "./photos";
 import { pause, retry } from "./retry";
 import * as typing from "./typing";
 import { element, openChat, showChats, showError, showHistory, showState, showTypists } from "./view";
@@ -17,7 +18,7 @@ import { element, openChat, showChats, showError, showHistory, showState, showTy
 const DIRECTORY_REFRESH_MS = 2000;
 
 async function main(): Promise<void> {
-  // After the first visit, reading and writing need neither the server nor the relay.
+  // After the first visit, a page that has loaded lets its user read and write without the server and the relay.
   const name = (await savedName()) ?? (await retry(signIn)).name;
   const directory = new Directory(name, (await loadIdentity()).id);
   if (!(await directory.restore())) await retry(() => directory.refresh());
@@ -25,6 +26,7 @@ async function main(): Promise<void> {
   showChats(directory);
   await history.load();
   history.watch(showHistory);
+  history.watch(photos.follow);
 
   const { options } = await retry(signIn);
   await retry(() => directory.refresh());

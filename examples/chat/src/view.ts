@@ -6,6 +6,7 @@ import { HOME } from "./account";
 import { type Directory, GROUP } from "./directory";
 import type { Entry } from "./history";
 import type { Notice } from "./typing";
+import { markRead, unreadIn } from "./unread";
 
 const STATUS = { sending: " · Sending…", sent: " ✓", failed: " · Not sent", received: "", synced: "", warning: "" };
 const CALL_STATUS = { ringing: "Incoming video call", connecting: "Calling…", connected: "Connected", over: "" };
@@ -20,6 +21,8 @@ const OPEN_CHAT = `${HOME}chat`;
 const tabs = new Map<string, HTMLElement>();
 let lastTypists: Notice[] = [];
 let lastEntries: Entry[] = [];
+/** Whether the open chat has yet to be scrolled to where its reader goes on. */
+let isJustOpened = false;
 let errorTimer: ReturnType<typeof setTimeout> | undefined;
 
 export let openChat = "";
@@ -29,14 +32,14 @@ export function element<Kind extends HTMLElement>(id: string): Kind {
 }
 
 export function showChats(directory: Directory): void {
-  if (tabs.size === 0) for (const chat of directory.chats) addTab(directory, chat);
+  if (tabs.size === 0) setUpNavigation(directory);
   if (!openChat) open(directory.chats.find((chat) => chat === sessionStorage.getItem(OPEN_CHAT)) ?? directory.chats[0]);
   document.title = `${directory.me} · Waystation Chat`;
   element("me").textContent = directory.me;
   showName(document.querySelector("header")!, openChat);
   for (const [chat, tab] of tabs) tab.ariaCurrent = String(chat === openChat);
-  showUnread();
   for (const bubble of bubbles.values()) bubble.hidden = !isInOpenChat(shown.get(bubble)!);
+  showUnread();
 
   const members = directory.othersIn(openChat);
   const devices = directory.devicesIn(openChat).length;
@@ -52,24 +55,45 @@ export function showChats(directory: Directory): void {
 
 function open(chat: string): void {
   openChat = chat;
+  isJustOpened = true;
   sessionStorage.setItem(OPEN_CHAT, chat);
   dispatchEvent(new Event("chatchange"));
 }
 
-/** For each chat, the browser remembers the last arrival that any tab has shown. */
+/** Other chats get a dot for their unread messages, and the open one a button that leads to them. */
 function showUnread(): void {
-  for (const [chat, tab] of tabs) {
-    const news = lastEntries.filter((entry) => entry.chat === chat && /received|warning/.test(entry.status));
-    const [key, last] = [`${HOME}read ${chat}`, Math.max(0, ...news.map(({ arrival = 0 }) => arrival))];
-    const isUnread = last > Number(localStorage.getItem(key));
-    if (isUnread && chat === openChat) localStorage.setItem(key, String(last));
-    tab.classList.toggle("unread", isUnread && chat !== openChat);
+  if (isJustOpened && lastEntries.length > 0) {
+    isJustOpened = false;
+    scrollToNews();
   }
+  markRead(openChat, lastEntries, isInView);
+  const hasNews = (chat: string) => unreadIn(chat, lastEntries).length > 0;
+  for (const [chat, tab] of tabs) tab.classList.toggle("unread", chat !== openChat && hasNews(chat));
+  element("news").hidden = !hasNews(openChat);
+}
+
+/** Goes to the first unread message of the open chat, or else to its end. */
+function scrollToNews(): void {
+  const [first] = unreadIn(openChat, lastEntries);
+  if (first) bubbles.get(first.id)!.scrollIntoView();
+  else element("conversation").scrollTo(0, 0);
+}
+
+function isInView({ id }: Entry): boolean {
+  const bubble = bubbles.get(id)!.getBoundingClientRect();
+  const view = element("conversation").getBoundingClientRect();
+  return bubble.bottom > view.top && bubble.top < view.bottom;
 }
 
 /** A warning about a user also concerns the group, and one about this user concerns every chat. */
 function isInOpenChat({ chat, status }: Entry): boolean {
   return chat === openChat || (status === "warning" && (!chat || openChat === GROUP));
+}
+
+function setUpNavigation(directory: Directory): void {
+  for (const chat of directory.chats) addTab(directory, chat);
+  element("conversation").onscroll = showUnread;
+  element("news").onclick = scrollToNews;
 }
 
 function addTab(directory: Directory, chat: string): void {
@@ -101,7 +125,9 @@ export function showState({ status, url, error }: State): void {
 
 /** What lasts is shown by the state or at its message, so the banner ends by itself. */
 export function showError(error: unknown): void {
-  element("error").textContent = error instanceof Error ? error.message : String(error);
+  const text = error instanceof Error ? error.message : String(error);
+  // The start of an id is enough to tell one device from another.
+  element("error").textContent = text.replaceAll(/\b([0-9a-f]{8})[0-9a-f]{56}\b/g, "$1…");
   element("error").hidden = false;
   clearTimeout(errorTimer);
   errorTimer = setTimeout(() => (element("error").hidden = true), ERROR_MS);
@@ -147,12 +173,12 @@ export function showProgress(id: string, value: number, max: number): void {
   Object.assign(bubbles.get(id)?.querySelector("progress") ?? {}, { max, value });
 }
 
-function showMedia(bubble: HTMLElement, { kind, photo, media = photo, handle, status }: Entry): void {
+function showMedia(bubble: HTMLElement, { kind, photo, media = photo, original, handle, status }: Entry): void {
   const label = kind === "photo" ? "Photo" : "Video";
   bubble.querySelector("progress")!.hidden = !handle && status !== "sending";
   const placeholder = bubble.querySelector("span");
   if (!placeholder) return;
-  placeholder.textContent = handle ? label : `${label} not available`;
+  placeholder.textContent = handle || original ? label : `${label} not available`;
   if (!media) return;
   const src = URL.createObjectURL(media);
   if (kind === "photo") placeholder.replaceWith(Object.assign(new Image(), { src, alt: label }));
