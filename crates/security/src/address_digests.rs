@@ -7,16 +7,22 @@
 //! manner of SIV (RFC 5297): a MAC of these bytes comes first, and also selects the pad that hides them.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use arc_swap::ArcSwap;
 use aws_lc_rs::hmac;
 
+use super::cluster_secret::ClusterSecret;
 use super::limiter::DigestKey;
 use waystation_domain::address::AddressKey;
 
 /// Most keys that a node knows. Each secret that any region has ever had accounts for one.
 pub const MAX_KEYS: usize = 256;
+
+/// The key under which a cluster of 0.6.0 without a secret has stored its digests. Such a cluster saved no keys, so every
+/// node knows this one. Anybody can compute it, so it serves only to recognise those digests.
+static UNPROTECTED: LazyLock<Option<Arc<Key>>> =
+    LazyLock::new(|| ClusterSecret::unprotected().address_key().ok().map(Key::new));
 
 /// What all spellings of an address have in common: the start of its plain hash. It must not be stored or shown.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -123,7 +129,12 @@ impl AddressDigests {
     /// Returns the fingerprint of any spelling.
     #[must_use]
     pub fn fingerprint(&self, digest: DigestKey) -> Fingerprint {
-        self.0.load().iter().find_map(|key| key.decrypt(digest)).unwrap_or(Fingerprint(halves(digest)[0]))
+        self.0
+            .load()
+            .iter()
+            .chain(&*UNPROTECTED)
+            .find_map(|key| key.decrypt(digest))
+            .unwrap_or(Fingerprint(halves(digest)[0]))
     }
 
     /// Returns all spellings of an address.
@@ -139,7 +150,9 @@ impl AddressDigests {
 
     fn with_keyed(&self, first: DigestKey, plain: Fingerprint) -> impl Iterator<Item = DigestKey> + use<> {
         let keys = self.0.load_full();
+        let unprotected = UNPROTECTED.as_ref().filter(|it| keys.iter().all(|key| key.bytes != it.bytes));
         let keyed = (0..keys.len()).map(move |at| keys[at].encrypt(plain));
+        let keyed = keyed.chain(unprotected.into_iter().map(move |key| key.encrypt(plain)));
         std::iter::once(first).chain(keyed.filter(move |digest| *digest != first))
     }
 }
@@ -174,10 +187,11 @@ mod tests {
         let (here, there) = (with_key(1), with_key(2).of(address(1)));
         assert_ne!(here.conceal(there), here.of(address(1)));
         here.add_key([2; 32]);
-        let all = [DigestKey::of_address(address(1)), here.of(address(1)), there];
+        let unprotected = UNPROTECTED.as_ref().unwrap().encrypt(address(1).into());
+        let all = [DigestKey::of_address(address(1)), here.of(address(1)), there, unprotected];
         assert_eq!(Vec::from_iter(here.spellings(address(1))), all);
-        assert_eq!(Vec::from_iter(here.respellings(there)), [there, all[1]]);
-        assert_eq!(all.map(|digest| here.conceal(digest)), [all[1]; 3]);
+        assert_eq!(Vec::from_iter(here.respellings(there)), [there, all[1], unprotected]);
+        assert_eq!(all.map(|digest| here.conceal(digest)), [all[1]; 4]);
     }
 
     #[test]
