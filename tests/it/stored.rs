@@ -1,6 +1,7 @@
 //! A data directory or a database that a released version wrote opens whole, and the directory moves whole into a
 //! database: see `tests/stored/README.md`.
 
+mod blocked_hash; // a block by the hash of an address
 mod divided_bindings; // three nodes that each have only some key bindings
 mod features; // attachments, refusals, released names, erasures, admissions and archives
 mod moved_blobs; // two nodes between which blobs have moved, and a refusal and a block of addresses
@@ -30,6 +31,9 @@ use crate::support::{LONG_TIMEOUT, TestMailbox, TestNode, TestVault, get, on_dis
 
 /// Keeps blobs of any age.
 const FOR_EVER: (&str, &str) = ("RELAY_BLOB_TTL_SECS", "3153600000");
+
+/// The releases that wrote the samples had no cluster secret, which a cluster now needs.
+const SECRET: (&str, &str) = ("RELAY_CLUSTER_SECRET", "a secret that came later");
 
 const DATA: &str = "data.tar.gz";
 const DUMP: &str = "dump.sql.gz";
@@ -236,7 +240,7 @@ fn unpack_nodes<'a>(folder: &Path, ids: &[&'a str]) -> Vec<(&'a str, TempDir)> {
 async fn start_cluster(copies: &[(&str, TempDir)]) -> Vec<TestNode> {
     let start = async |(id, copy): &(&str, TempDir), seed: &str| {
         let data = copy.path().join("data");
-        TestNode::named(id, "released", seed, &[&on_disk(&data)[..], &[FOR_EVER]].concat()).await
+        TestNode::named(id, "released", seed, &[&on_disk(&data)[..], &[FOR_EVER, SECRET]].concat()).await
     };
     let mut nodes = vec![start(&copies[0], "").await];
     let seed = nodes[0].gossip().to_string();

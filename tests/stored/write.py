@@ -10,10 +10,15 @@ import tempfile
 from contextlib import chdir
 from pathlib import Path
 
-from tests.stored import divided_bindings, features, moved_blobs
+from tests.stored import blocked_hash, divided_bindings, features, moved_blobs
 
 # Each returns the folder's files, not yet compressed, and the contents of `expected.json`.
-SAMPLES = {"features": features.write, "moved-blobs": moved_blobs.write, "divided-bindings": divided_bindings.write}
+SAMPLES = {
+    "features": features.write,
+    "moved-blobs": moved_blobs.write,
+    "divided-bindings": divided_bindings.write,
+    "blocked-hash": blocked_hash.write,
+}
 
 
 def main() -> None:

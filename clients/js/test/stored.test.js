@@ -7,7 +7,7 @@ import { Identity, memoryStore } from "waystation-client";
 import { startNode } from "./support/node.js";
 import { startReader, startUser, untilEmpty } from "./support/user.js";
 
-for (const version of ["0.2.1", "0.3.0", "0.4.0", "0.5.0"]) {
+for (const version of ["0.2.1", "0.3.0", "0.4.0", "0.5.0", "0.6.0"]) {
   test(`the secret, pending sends, handled messages, partial file and mail of ${version} are read`, async (t) => {
     const sample = JSON.parse(readFileSync(new URL(`stored/${version}.json`, import.meta.url)));
     const [node, identity, store] = [await startNode(t), Identity.fromSecret(sample.secret), memoryStore()];

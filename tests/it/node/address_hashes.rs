@@ -12,7 +12,6 @@ use crate::support::backends::{apply, on_both_backends};
 use crate::support::cluster::all_meet;
 use crate::support::federation::two_clusters;
 use crate::support::mailbox::{proof, proven_id};
-use crate::support::release::released;
 use crate::support::{ELSEWHERE, Process, TestNode, free_address, http, on_disk, until, until_async};
 
 const OLD: &str = "the old secret of this cluster";
@@ -140,24 +139,4 @@ async fn a_block_a_purge_and_a_refusal_reach_a_region_with_another_secret() {
     refuse_first(eu.public).await;
     assert_eq!((eu.count_blobs(), us.count_blobs()), (0, 0));
     until_async("the region has the refusal", async || drops(&us).await).await;
-}
-
-#[tokio::test]
-#[ignore = "needs the last release"]
-async fn a_block_by_a_plain_hash_stays_in_force_and_is_not_shown() {
-    let (folder, admin) = (TempDir::new().unwrap(), free_address());
-    let address = admin.to_string();
-    let settings = [&on_disk(folder.path())[..], &[("RELAY_ADMIN_ADDR", &address)]].concat();
-    let mut old = Process::start_binary(&released(), &settings).await;
-    assert_eq!(post(old.public).await, 201);
-    printed(admin, &["block", &hex::encode(plain_hash())]).await;
-    old.sigterm();
-    old.ended().await;
-
-    let new = Process::start(&settings).await;
-    let hash = hash_in(admin, "blocks").await;
-    assert!(post(new.public).await == 403 && hash != hex::encode(plain_hash()));
-    printed(admin, &["purge", "--sender", &ELSEWHERE.to_string()]).await;
-    printed(admin, &["unblock", &hash]).await;
-    assert_eq!(post(new.public).await, 201);
 }
