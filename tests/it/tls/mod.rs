@@ -3,6 +3,7 @@
 mod acme;
 mod authorities;
 mod changes;
+mod key_exchange;
 mod port;
 mod refusals;
 mod repairs;
