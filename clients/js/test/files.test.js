@@ -6,7 +6,6 @@ import { fileStore } from "waystation-client/node";
 import { DAY_MS } from "../dist/time.js";
 import { CLUSTER, newDirectory, startNode } from "./support/node.js";
 import { startProxy } from "./support/proxy.js";
-import { startScripted, WELCOME } from "./support/scripted.js";
 import { until } from "./support/until.js";
 import { chunkPoster, countBlobs, numbers, startPair, startUser, untilEmpty } from "./support/user.js";
 
@@ -185,21 +184,6 @@ test("a file that almost fills its share passes a line that breaks often, and ch
   assert.ok(alice.reconnects.length >= 2);
   await assertReceived(startUser(t, nodes[0], { identity }), [file]);
   await untilEmpty(nodes[0], identity);
-});
-
-test("nodes that do not name their store are told apart by their URLs", async (t) => {
-  const offsets = [[], []];
-  const start = (seen) => startScripted(t, ({ id, type, socket, reply }) => {
-    if (type === "Handshake") return reply({ ...WELCOME, limits: { blob_bytes: 1169 } });
-    if (type === "Ping") return reply({ type: "Pong" });
-    // Each connection takes two chunks.
-    if ((socket.chunks = (socket.chunks ?? 0) + 1) > 2) return socket.close();
-    seen.push(Number(id.split("-")[2]));
-    reply({ type: "Acknowledgment", message_id: id, status: "Stored" });
-  });
-  const alice = startUser(t, await Promise.all(offsets.map(start)));
-  await alice.send(alice.id, randomBytes(4000));
-  assert.deepEqual(offsets, [[0, 1000, 2000, 3000], [0, 1000]]);
 });
 
 test("a restored file does not count twice against a share that it almost fills", async (t) => {

@@ -31,7 +31,8 @@ test("refusing an unreadable blob spares the keys of its token's user", async (t
   const [node, identity] = [await startNode(t, ADMISSION), Identity.generate()];
   const token = await sign({ sub: "alice" });
   await node.post(identity.id, "test", { headers: { Authorization: `Bearer ${token}` } });
-  const bob = startUser(t, node, { identity, token: await sign({ sub: "bob" }), onUnreadable: (blob) => blob.refuse() });
+  const onUnreadable = (blob) => blob.refuse();
+  const bob = startUser(t, node, { identity, token: await sign({ sub: "bob" }), onUnreadable });
   await until(async () => (await bob.refusedSenders()).length > 0);
   await startUser(t, node, { token }).send(bob.id, "kept");
   assert.deepEqual([await bob.texts(1), bob.errors], [["kept"], []]);
