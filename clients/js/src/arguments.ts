@@ -43,14 +43,27 @@ export function parseUrl(input: unknown): string {
   const text = String(input).trim();
   // States and errors show URLs, so a token must not be part of one.
   if (/[?&]access_token=/.test(text)) throw invalid("a URL has an access_token; pass it as the option token");
+  if (/^\w+:\/\/[^/?#]*@/.test(text)) throw invalid("a URL must not have a user name or password");
   if (!/^(ws|http)s?:\/\//i.test(text)) throw invalid(`"${text}" must begin with ws://, wss://, http:// or https://`);
   try {
+    // `URL` would take the start of the path for the host.
+    if (/^\w+:\/\/[/\\]/.test(text)) throw new Error("the host is missing");
     // React Native's URL cannot set its protocol, and finds the origin only after http or https.
     const { href, origin } = new URL(text.replace(/^(ws|http)/i, "http").replace(/#.*/s, ""));
     return (href === `${origin}/` ? origin : href).replace(/^http/, "ws");
   } catch {
     throw invalid(`"${text}" has no valid host and port`);
   }
+}
+
+/**
+ * Returns the WebSocket that a result of `parseUrl` stands for. Its path ends with a slash, because a proxy may forward
+ * only what is below its prefix. A relay's routes for vaults and agents stand for that relay.
+ */
+export function mailboxUrlOf(url: string): string {
+  const [, origin = "", path = "", query = ""] = /^(\w+:\/\/[^/?]*)([^?]*)\??(.*)$/s.exec(url) ?? [];
+  const prefix = path.replace(/\/*$/, "").replace(/\/+ws(-client)?$/, "");
+  return `${origin}${prefix}/${query && `?${query}`}`;
 }
 
 /** Returns a copy, so that the caller may reuse its buffer. */

@@ -8,6 +8,7 @@
 
 import { bytesToHex, concatBytes, createView, equalBytes, hexToBytes, randomBytes } from "@noble/ciphers/utils.js";
 import { KEY_BYTES, NONCE_BYTES, primitives } from "./crypto/index.js";
+import { InvalidData } from "./errors.js";
 import { BOX_OVERHEAD, type Identity } from "./identity.js";
 import type { Position } from "./numbering.js";
 
@@ -83,7 +84,7 @@ export function claimedSenderOf(blob: Uint8Array): string | undefined {
   return blob.length >= BOX_AT + BOX_OVERHEAD ? bytesToHex(blob.subarray(1, BOX_AT)) : undefined;
 }
 
-/** Throws unless the blob is a valid chunk that its sender has sealed for this identity. */
+/** Throws `InvalidData` or `LaterFormat` unless the blob is a chunk that its sender has sealed for this identity. */
 export function openChunk(identity: Identity, blob: Uint8Array): ReceivedChunk {
   const [version = 0] = blob;
   const from = claimedSenderOf(blob);
@@ -93,19 +94,21 @@ export function openChunk(identity: Identity, blob: Uint8Array): ReceivedChunk {
   if (from && version > 1) {
     const prefix = tryUnbox(identity, from, blob.subarray(BOX_AT, PREFIX_BYTES));
     if (version === 2 && prefix && prefix[0]! <= KIND.pointer) {
+      if (blob.length < PREFIX_BYTES) throw new InvalidData("it is cut short");
       return openShared(identity, from, prefix, blob.subarray(PREFIX_BYTES));
     }
     if (prefix ?? tryUnbox(identity, from, blob.subarray(BOX_AT))) throw new LaterFormat(from);
   }
-  throw new Error("it is not in this library's format");
+  throw new InvalidData("it is not in this library's format");
 }
 
 function openShared(identity: Identity, from: string, prefix: Uint8Array, body: Uint8Array): ReceivedChunk {
-  if (!equalBytes(primitives.hash(body), prefix.subarray(-KEY_BYTES))) throw new Error("its body is not the sender's");
-  const data = primitives.unbox(prefix.subarray(-2 * KEY_BYTES, -KEY_BYTES), BODY_NONCE, body);
+  const isSenders = equalBytes(primitives.hash(body), prefix.subarray(-KEY_BYTES));
+  const data = isSenders && primitives.unbox(prefix.subarray(-2 * KEY_BYTES, -KEY_BYTES), BODY_NONCE, body);
+  if (!data) throw new InvalidData("its body is not the sender's");
   const chunk = decode(identity, from, prefix.subarray(1), data);
   if (prefix[0] !== KIND.pointer) return prefix[0] === KIND.receipt ? { ...chunk, isReceipt: true } : chunk;
-  if (data.length < chunk.total) throw new Error("it is only a part of an attachment's pointer");
+  if (data.length < chunk.total) throw new InvalidData("it is only a part of an attachment's pointer");
   return { ...chunk, isPointer: true };
 }
 
@@ -116,8 +119,9 @@ function kindOf({ isReceipt, isPointer }: Chunk): number {
 function tryUnbox(identity: Identity, from: string, box: Uint8Array): Uint8Array | undefined {
   try {
     return identity.unbox(from, box);
-  } catch {
-    return undefined;
+  } catch (cause) {
+    if (cause instanceof InvalidData) return undefined;
+    throw cause;
   }
 }
 
@@ -142,7 +146,7 @@ function encode(identity: Identity, to: string, chunk: Chunk): Uint8Array {
 function decode(identity: Identity, from: string, plaintext: Uint8Array, body?: Uint8Array): ReceivedChunk {
   // Both directions have the same key, so without this check a blob could be reflected to its sender.
   if (bytesToHex(plaintext.subarray(0, AT.stream)) !== from + identity.id) {
-    throw new Error("it was sealed with another sender or recipient");
+    throw new InvalidData("it was sealed with another sender or recipient");
   }
   const view = createView(plaintext);
   const sequence = Number(view.getBigUint64(AT.sequence));
@@ -150,7 +154,7 @@ function decode(identity: Identity, from: string, plaintext: Uint8Array, body?: 
   const offset = view.getUint32(AT.offset);
   const data = body ?? plaintext.subarray(AT.data);
   if (!Number.isSafeInteger(sequence) || total > MAX_MESSAGE_BYTES || offset + data.length > total) {
-    throw new Error("its sequence, total or offset is out of range");
+    throw new InvalidData("its sequence, total or offset is out of range");
   }
   return { from, stream: bytesToHex(plaintext.subarray(AT.stream, AT.sequence)), sequence, total, offset, data };
 }

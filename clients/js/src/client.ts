@@ -91,7 +91,7 @@ export class Client {
     const records = new Records(options.store, identity, this.#report);
     const clock = new RelayClock();
     const tokens = new Tokens(options.token, clock, timeoutMs, this.#closed.signal);
-    const [sockets, nodes] = [loadSockets(urls, options), new Set(urls).size];
+    const [sockets, nodes] = [loadSockets(urls, options, timeoutMs), new Set(urls).size];
     const dialAgain = (events: DialerEvents): Dialer => {
       const dialer = new Dialer(this.#urlsFromCurrent(), identity, tokens, clock, timeoutMs, events);
       // Without sockets the whole client gives up.

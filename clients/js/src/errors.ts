@@ -84,6 +84,9 @@ export class WaystationError extends Error {
   }
 }
 
+/** A check has found data to be wrong. Only this error may cause a deletion: any other says nothing about the data. */
+export class InvalidData extends Error {}
+
 export type Report = (error: WaystationError) => void;
 
 /** Converts a reason that the relay gave. Newer relays may have reasons that this library does not know. */

@@ -17,10 +17,16 @@ export function encodeFrame(header: object, data: Uint8Array = new Uint8Array())
   return frame;
 }
 
+/** Returns the length of the JSON text. Throws if the frame cannot have it. */
+export function headerBytesOf(frame: Uint8Array): number {
+  const bytes = createView(frame).getUint32(0);
+  if (LENGTH_BYTES + bytes > frame.length) throw new Error("a frame is shorter than its length says");
+  return bytes;
+}
+
 /** Throws if the bytes are not a frame. */
 export function decodeFrame(frame: Uint8Array): { header: unknown; data: Uint8Array } {
-  const end = LENGTH_BYTES + createView(frame).getUint32(0);
-  if (end > frame.length) throw new Error("a frame is shorter than its length says");
+  const end = LENGTH_BYTES + headerBytesOf(frame);
   const json = (decoder ??= new TextDecoder()).decode(frame.subarray(LENGTH_BYTES, end));
   return { header: JSON.parse(json), data: frame.subarray(end) };
 }

@@ -4,6 +4,7 @@ import { bytesToHex, hexToBytes, isBytes, randomBytes } from "@noble/ciphers/uti
 import { invalid, parseKey, SECRET_PREFIX } from "./arguments.js";
 import { type Bytes, KEY_BYTES, type KeyPair, NONCE_BYTES, primitives, TAG_BYTES } from "./crypto/index.js";
 import { nonce } from "./crypto/nonces.js";
+import { InvalidData } from "./errors.js";
 import { Lru } from "./lru.js";
 import { checkPlatform } from "./platform.js";
 import { decodeSecret, encodeSecret } from "./secret.js";
@@ -89,28 +90,36 @@ export class Identity {
 
   /** @internal Returns `room` zeros for a header, a random nonce, and the box. */
   box(other: string, plaintext: Uint8Array, room = 0): Bytes {
-    return primitives.box(this.#sharedKey(other), nonce(NONCE_BYTES), plaintext, room);
+    return primitives.box(required(this.#sharedKey(other)), nonce(NONCE_BYTES), plaintext, room);
   }
 
-  /** @internal Throws unless one of the two parties has made the box. */
+  /** @internal Throws `InvalidData` unless one of the two parties has made the box. */
   unbox(other: string, box: Uint8Array): Bytes {
-    return primitives.unbox(this.#sharedKey(other), box.subarray(0, NONCE_BYTES), box.subarray(NONCE_BYTES));
+    const nonce = box.subarray(0, NONCE_BYTES);
+    const key = this.#sharedKey(other);
+    const opened = key && primitives.unbox(key, nonce, box.subarray(NONCE_BYTES));
+    if (!opened) throw new InvalidData("it was not encrypted for this key, or has been altered");
+    return opened;
   }
 
   async #agree(other: string): Promise<void> {
     await timeSlice();
-    this.#remember(other, await this.#keys.agreeSoon(hexToBytes(other)));
+    this.#sharedKeys.set(other, required(await this.#keys.agreeSoon(hexToBytes(other))));
   }
 
-  #sharedKey(other: string): Uint8Array {
-    return this.#sharedKeys.use(other) ?? this.#remember(other, this.#keys.agree(hexToBytes(other)));
+  /** Returns `undefined` if the id is no key. */
+  #sharedKey(other: string): Uint8Array | undefined {
+    const known = this.#sharedKeys.use(other);
+    if (known) return known;
+    const agreed = this.#keys.agree(hexToBytes(other));
+    if (agreed) this.#sharedKeys.set(other, agreed);
+    return agreed;
   }
+}
 
-  #remember(other: string, key?: Uint8Array): Uint8Array {
-    if (!key) throw invalid("the id is not an Ed25519 public key; check it for typing errors");
-    this.#sharedKeys.set(other, key);
-    return key;
-  }
+function required(sharedKey?: Uint8Array): Uint8Array {
+  if (!sharedKey) throw invalid("the id is not an Ed25519 public key; check it for typing errors");
+  return sharedKey;
 }
 
 export function parseIdentity(input: unknown): Identity {

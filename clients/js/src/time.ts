@@ -6,6 +6,7 @@ export type Timer = ReturnType<typeof setTimeout>;
 
 export const DAY_MS = 86_400_000;
 const FIRST_BACKOFF_MS = 250;
+const LONGEST_STEP_MS = 10_000;
 
 /** Returns a pause that doubles with each failure. Half of it is random, so that clients do not return together. */
 export function backoff(failures: number, longestMs: number): number {
@@ -29,6 +30,11 @@ export async function within<T>(ms: number, work: Promise<T>, signal?: AbortSign
     clearTimeout(timer);
     signal?.removeEventListener("abort", abort);
   }
+}
+
+/** Returns the next pause on the way to a time since 1970. It is short, since timers stand still during sleep. */
+export function stepTowards(time: number): number {
+  return Math.max(0, Math.min(LONGEST_STEP_MS, time - Date.now()));
 }
 
 /** Converts the end of a lifetime into the relay's `ttl_secs`. */

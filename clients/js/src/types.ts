@@ -196,7 +196,7 @@ export interface SendOptions {
   signal?: AbortSignal;
   /** By default a send waits for as long as it can still succeed. */
   timeoutMs?: number;
-  /** The message is dropped if it is not delivered within this time, which the relay rounds up to whole seconds. */
+  /** The message is dropped if it is not delivered within this time, which must not exceed the relay's limit. */
   lifetimeMs?: number;
   /** With `false`, the message causes no push. */
   wake?: boolean;

@@ -18,7 +18,7 @@ import { numbers, startUser } from "./support/user.js";
 
 const OUTDATED = { ...WELCOME, features: WELCOME.features.filter((feature) => feature !== "to_keys") };
 
-for (const [signal, reason] of [["SIGKILL", "disconnected"], ["SIGTERM", "draining"], ["SIGSTOP", "unresponsive"]]) {
+for (const [signal, reason] of [["SIGKILL", "disconnected"], ["SIGTERM", "draining"]]) {
   test(`an idle client leaves a node that got ${signal}, with the reason ${reason}`, async (t) => {
     const nodes = [await startNode(t), await startNode(t)];
     const alice = startUser(t, nodes, { answerTimeoutMs: 2000 });
@@ -52,6 +52,15 @@ for (const [moment, count] of [["before", 4], ["after", 1]]) {
     await alice.close();
   });
 }
+
+test("a client leaves a frozen node as soon as it sends", async (t) => {
+  const nodes = [await startNode(t), await startNode(t)];
+  const alice = startUser(t, nodes, { answerTimeoutMs: 2000 });
+  await alice.caughtUp();
+  nodes[0].signal("SIGSTOP");
+  assert.equal((await alice.send(alice.id, "hi")).url, nodes[1].url);
+  assert.deepEqual(alice.reconnects, ["unresponsive"]);
+});
 
 test("an address that hangs does not hide the next address of its name", async (t) => {
   const { port } = new URL((await startNode(t)).url);
@@ -88,7 +97,7 @@ test("messages and attachments wait while the only node is outdated, and it gets
   Promise.allSettled([alice.send(alice.id, "hi"), alice.sendAttachment([alice.id], new Blob(["hi"]), { onWaiting })]);
   await until(() => waits.length > 0 && alice.reconnects.length > 0);
   assert.deepEqual([waits[0], alice.reconnects[0], [...heard]], ["outdated_node", "outdated_node", ["Handshake"]]);
-  assert.match(alice.state.error.message, /upgrade it to 0\.5\.0 or later/);
+  assert.match(alice.state.error.message, /upgrade it to 0\.6\.0 or later/);
 });
 
 test("a client moves on from a full node", async (t) => {

@@ -55,7 +55,7 @@ for (const [where, arrange] of Object.entries(IMPLEMENTATIONS)) {
       assert.deepEqual(box(key, nonce, misaligned(data), room), expected);
       assert.deepEqual(new Uint8Array(unbox(...[key, nonce, sealed].map(misaligned)).buffer), data);
       for (const wrong of [sealed.with(at, sealed[at] ^ 1), sealed.subarray(0, at), sealed.subarray(0, at % 16)]) {
-        assert.throws(() => unbox(key, nonce, wrong));
+        assert.equal(unbox(key, nonce, wrong), undefined);
       }
     });
   });

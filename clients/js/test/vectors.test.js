@@ -4,10 +4,13 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { Identity } from "waystation-client";
+import { mailboxUrlOf, parseUrl } from "../dist/arguments.js";
 import { encodePointer, openFileChunk, parsePointer, sealFileChunk } from "../dist/attachments/format.js";
-import { openChunk, sealBody, sealChunk, sealPrefix } from "../dist/blob.js";
+import { LaterFormat, openChunk, sealBody, sealChunk, sealPrefix } from "../dist/blob.js";
+import { InvalidData } from "../dist/errors.js";
 import { messageId } from "../dist/numbering.js";
 import { firstHandshake, response } from "../dist/relay/handshake.js";
+import { proxyFor } from "../dist/relay/proxy.js";
 
 const vectors = JSON.parse(readFileSync(new URL("../vectors.json", import.meta.url), "utf8"));
 const [alice, bob] = [vectors.alice, vectors.bob].map(({ seed }) => Identity.fromSecret(seed));
@@ -53,8 +56,29 @@ for (const { what, format, kind, stream, sequence, total, offset, data, nonce, b
   });
 }
 
-test("invalid blobs", () => {
-  for (const { what, blob } of vectors.invalid_blobs) assert.throws(() => openChunk(bob, bytes(blob)), Error, what);
+test("blobs that are deleted as unreadable, and blobs that wait for a later version", () => {
+  for (const [list, verdict] of [[vectors.invalid_blobs, InvalidData], [vectors.later_blobs, LaterFormat]]) {
+    for (const { what, blob } of list) assert.throws(() => openChunk(bob, bytes(blob)), verdict, what);
+  }
+});
+
+test("URLs", () => {
+  for (const { url, websocket } of vectors.urls) {
+    if (websocket) assert.equal(mailboxUrlOf(parseUrl(url)), websocket, url);
+    else assert.throws(() => parseUrl(url), { reason: "invalid_argument" }, url);
+  }
+});
+
+test("proxies", () => {
+  for (const { environment, url, proxy, authorization } of vectors.proxies) {
+    const what = `${url} with ${JSON.stringify(environment)}`;
+    if (proxy === "unusable") {
+      assert.throws(() => proxyFor(url, environment), /HTTPS_PROXY/, what);
+    } else {
+      const found = proxyFor(url, environment);
+      assert.deepEqual([found?.url.href ?? "none", found?.authorization], [proxy, authorization], what);
+    }
+  }
 });
 
 test("the attachment", async (t) => {

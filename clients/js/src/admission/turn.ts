@@ -1,14 +1,18 @@
 /** Exchanges the token for TURN credentials, over HTTP. */
 
+import { concatBytes } from "@noble/ciphers/utils.js";
+import { mailboxUrlOf } from "../arguments.js";
 import { relayError, WaystationError } from "../errors.js";
 import { count, members, text } from "../json.js";
 import { RetryTimes } from "../relay/retry-times.js";
+import { fetchFromNode } from "../relay/socket.js";
 import { within } from "../time.js";
 import type { TurnCredentials } from "../types.js";
 import { redact, type Token } from "./jwt.js";
 import { concernsToken, type Tokens } from "./tokens.js";
 
 const PATH = "/v1/turn-credentials";
+const MAX_ANSWER_BYTES = 64 * 1024;
 
 type Outcome = TurnCredentials | WaystationError;
 type Fetch = (url: string, headers?: Record<string, string>) => Promise<Response>;
@@ -50,7 +54,7 @@ export class Turn {
     const request = new AbortController();
     const fetchFrom: Fetch = async (target, headers) => {
       if (this.#retryTimes.waitMs(url) > 0) throw new Error("it has asked for a pause");
-      const response = await fetch(target, { headers, signal: request.signal, redirect: "manual" });
+      const response = await fetchFromNode(target, this.timeoutMs, request.signal, headers);
       if (response.status === 503) this.#retryTimes.note(url, response.headers.get("Retry-After"));
       return response;
     };
@@ -68,7 +72,7 @@ export class Turn {
  * the route may be further up. Another application may be there too, so the token follows only if a relay asks for it.
  */
 async function find(url: string, token: Token | undefined, fetchFrom: Fetch): Promise<Outcome> {
-  const [scheme, , ...parts] = url.replace(/^ws/, "http").replace(/\/*(\?.*)?$/, "").split("/");
+  const [scheme, , ...parts] = mailboxUrlOf(url).replace(/^ws/, "http").replace(/\/*(\?.*)?$/, "").split("/");
   const base = (): string => `${scheme}//${parts.join("/")}`;
   const outcome = await get(base(), token, fetchFrom);
   while (!isFromRelay(outcome) && parts.length > 1) {
@@ -90,10 +94,22 @@ async function get(url: string, token: Token | undefined, fetchFrom: Fetch): Pro
   } catch (cause) {
     return new WaystationError("disconnected", `${url}: ${redact(cause)}`);
   }
-  const { iceServers, ttl, reason } = members(await response.json().catch(() => undefined));
+  const { iceServers, ttl, reason } = members(await readJson(response).catch(() => undefined));
   if (response.ok && Array.isArray(iceServers)) {
     return { iceServers: iceServers as TurnCredentials["iceServers"], ttl: count(ttl) ?? 0 };
   }
   if (text(reason)) return relayError(text(reason));
   return new WaystationError("refused", `${url} answered with ${response.status}, and without credentials`);
+}
+
+async function readJson(response: Response): Promise<unknown> {
+  // React Native has no streams.
+  const reader = response.body?.getReader?.();
+  if (!reader) return response.json();
+  let bytes: Uint8Array = new Uint8Array();
+  for (let next = await reader.read(); !next.done; next = await reader.read()) {
+    bytes = concatBytes(bytes, next.value);
+    if (bytes.length > MAX_ANSWER_BYTES) throw new Error("the answer is too long");
+  }
+  return JSON.parse(new TextDecoder().decode(bytes));
 }

@@ -24,8 +24,9 @@ export function download(plan: DownloadPlan, task: Task, channel: Channel): Read
         controller.close();
         task.end();
       } catch (cause) {
-        task.end(asError(cause, "platform"));
-        throw cause;
+        const error = asError(cause, "platform");
+        task.end(error);
+        throw error;
       }
     },
     cancel: () => task.end(),

@@ -6,7 +6,7 @@
 
 import { bytesToHex, concatBytes, createView, hexToBytes, randomBytes } from "@noble/ciphers/utils.js";
 import { KEY_BYTES, type KeyPair, NONCE_BYTES, primitives, type Verify } from "../crypto/index.js";
-import { WaystationError } from "../errors.js";
+import { InvalidData, WaystationError } from "../errors.js";
 
 export const CHUNK_BYTES = { least: 1024, usual: 262_144, most: 1_048_576 };
 export const CHUNK_OVERHEAD = 104;
@@ -67,15 +67,19 @@ export function encodePointer(pointer: Pointer): Uint8Array {
   return concatBytes(head, encodeDescription(pointer));
 }
 
-/** Throws if the bytes are not a pointer. */
+/** Throws `InvalidData` if the bytes are not a pointer. */
 export function parsePointer(bytes: Uint8Array): Pointer {
   let at = 0;
   const take = (length: number): Uint8Array => {
-    if (at + length > bytes.length) throw new Error("the attachment's pointer is cut short");
+    if (at + length > bytes.length) throw new InvalidData("the attachment's pointer is cut short");
     return bytes.subarray(at, (at += length));
   };
-  const text = (field: "name" | "type"): string => {
-    return new TextDecoder("utf-8", { ignoreBOM: true }).decode(limited(field, take(createView(take(2)).getUint16(0))));
+  const field = (name: keyof Description, length: number): Uint8Array => {
+    if (length > MAX_BYTES[name]) throw new InvalidData(`its ${name} may have at most ${MAX_BYTES[name]} bytes`);
+    return take(length);
+  };
+  const text = (name: "name" | "type"): string => {
+    return new TextDecoder("utf-8", { ignoreBOM: true }).decode(field(name, createView(take(2)).getUint16(0)));
   };
   const pointer = {
     id: bytesToHex(take(ID_BYTES)),
@@ -84,11 +88,11 @@ export function parsePointer(bytes: Uint8Array): Pointer {
     chunkBytes: createView(take(4)).getUint32(0),
     name: text("name"),
     type: text("type"),
-    data: new Uint8Array(limited("data", bytes.subarray(at))),
+    data: new Uint8Array(field("data", bytes.length - at)),
   };
   const { chunkBytes } = pointer;
   if (chunkBytes < CHUNK_BYTES.least || chunkBytes > CHUNK_BYTES.most || countChunks(pointer) > MAX_CHUNKS) {
-    throw new Error("the size of the attachment or of its chunks is out of range");
+    throw new InvalidData("the size of the attachment or of its chunks is out of range");
   }
   return pointer;
 }
@@ -110,15 +114,14 @@ export async function sealFileChunk(keys: Keys, index: number, data: Uint8Array)
 export async function openFileChunk(file: Pointer, index: number, chunk: Uint8Array): Promise<Uint8Array<ArrayBuffer>> {
   const verify = verifiers.get(file) ?? primitives.verifier(hexToBytes(file.id));
   verifiers.set(file, verify);
-  try {
-    if (chunk.length !== chunkLength(file, index) + CHUNK_OVERHEAD) throw new Error("a chunk has the wrong length");
-    const signed = await statement(index, chunk.subarray(CHUNK_AT.nonce));
-    if (!(await verify(chunk.subarray(0, CHUNK_AT.nonce), signed))) throw new Error("a chunk has the wrong signature");
-    const nonce = chunk.subarray(CHUNK_AT.nonce, CHUNK_AT.box);
-    return primitives.unbox(hexToBytes(file.key), nonce, chunk.subarray(CHUNK_AT.box));
-  } catch (cause) {
-    throw new WaystationError("damaged", undefined, cause);
-  }
+  const damaged = (fault: string) => new WaystationError("damaged", `a chunk has the wrong ${fault}`);
+  if (chunk.length !== chunkLength(file, index) + CHUNK_OVERHEAD) throw damaged("length");
+  const signed = await statement(index, chunk.subarray(CHUNK_AT.nonce));
+  if (!(await verify(chunk.subarray(0, CHUNK_AT.nonce), signed))) throw damaged("signature");
+  const nonce = chunk.subarray(CHUNK_AT.nonce, CHUNK_AT.box);
+  const data = primitives.unbox(hexToBytes(file.key), nonce, chunk.subarray(CHUNK_AT.box));
+  if (!data) throw damaged("key");
+  return data;
 }
 
 async function statement(index: number, body: Uint8Array): Promise<Uint8Array> {

@@ -1,7 +1,7 @@
 /** The lifetime of one transfer. Ending it interrupts all its waits, and leaves no timer or listener behind. */
 
 import { WaystationError } from "../errors.js";
-import { DAY_MS, deferred, type Timer } from "../time.js";
+import { deferred, stepTowards, type Timer } from "../time.js";
 
 /** A store that has been out of reach for this long is not just restarting. */
 const STUCK_MS = 20_000;
@@ -28,11 +28,11 @@ export class Task {
     for (const cleanup of this.#cleanups) if (this.#cleanups.delete(cleanup)) cleanup(error);
   }
 
-  /** `time` is in milliseconds since 1970. Timers overflow at 25 days, so a long wait is taken in steps. */
+  /** `time` is in milliseconds since 1970. */
   endAt(time: number | undefined, reason: "timeout" | "expired"): void {
     if (time === undefined) return;
     if (Date.now() >= time) return this.end(new WaystationError(reason, this.#obstacle?.reason, this.#obstacle));
-    this.pause(Math.min(DAY_MS, time - Date.now())).then(() => this.endAt(time, reason), () => {});
+    this.pause(stepTowards(time)).then(() => this.endAt(time, reason), () => {});
   }
 
   onEnd(cleanup: (error: WaystationError) => void): void {

@@ -3,7 +3,7 @@
 import { bytesToHex, concatBytes, hexToBytes } from "@noble/ciphers/utils.js";
 import { primitives } from "../crypto/index.js";
 import { asError, WaystationError } from "../errors.js";
-import { checkSize } from "../outbox/transfer.js";
+import { checkLifetime, checkSize } from "../outbox/transfer.js";
 import type { Records } from "../stores/records.js";
 import { secondsUntil } from "../time.js";
 import type { Channel } from "./channel.js";
@@ -104,6 +104,8 @@ export class Upload {
     checkFits(source.size ?? 0, maxBytes);
     const tooLarge = checkSize(pointerLength(description), { isPointer: true }, limits);
     if (tooLarge) throw tooLarge;
+    const tooLong = checkLifetime(state.expiresAt, limits.attachmentTtlSecs);
+    if (tooLong) throw tooLong;
 
     const size = await this.#step((pass) => this.#storeChunks(chunkBytes, maxBytes, pass));
     state.recipients = recipients;

@@ -1,5 +1,6 @@
 /** The primitives for Node, which are libsodium's and OpenSSL's. They are several times faster than noble. */
 
+import { isPublicKey } from "./portable.js";
 import { KEY_BYTES, type KeyPair, NONCE_BYTES, type Primitives, TAG_BYTES } from "./types.js";
 
 const SIGNATURE_BYTES = 64;
@@ -19,7 +20,7 @@ interface Sodium {
   crypto_sign_verify_detached: Check;
 }
 
-/** Returns `undefined` outside Node, and if the optional package is missing or has no add-on for this system. */
+/** Returns `undefined` outside Node, and if the optional package is missing, or does not work on this system. */
 export function loadNative(): Primitives | undefined {
   const { process } = globalThis;
   // Bun and Deno pass for Node. Deno would ask its user for further permissions.
@@ -29,10 +30,22 @@ export function loadNative(): Primitives | undefined {
     const [thisFile] = process.getBuiltinModule("node:util").getCallSites(1, { sourceMap: false });
     const require = process.getBuiltinModule("node:module").createRequire(thisFile!.scriptName);
     const { hash } = process.getBuiltinModule("node:crypto");
-    return primitivesOf(require("sodium-native") as Sodium, (bytes) => hash("sha256", bytes, "buffer"));
+    const native = primitivesOf(require("sodium-native") as Sodium, (bytes) => hash("sha256", bytes, "buffer"));
+    return works(native) ? native : undefined;
   } catch {
     return undefined;
   }
+}
+
+/** Calls each function once. The package may be the application's own, and lacks one of them before release 5.3. */
+function works(native: Primitives): boolean {
+  const data = new Uint8Array(KEY_BYTES).fill(1);
+  const nonce = new Uint8Array(NONCE_BYTES);
+  const keys = native.keyPair(data);
+  const key = keys.agree(keys.publicKey);
+  if (!key?.some((byte) => byte !== 0)) return false;
+  const opened = native.unbox(key, nonce, native.box(key, nonce, data, 0).subarray(NONCE_BYTES));
+  return opened?.join() === data.join() && native.verifier(keys.publicKey)(keys.sign(data), data) === true;
 }
 
 function primitivesOf(sodium: Sodium, hash: Primitives["hash"]): Primitives {
@@ -51,9 +64,9 @@ function primitivesOf(sodium: Sodium, hash: Primitives["hash"]): Primitives {
       return result;
     },
     unbox(key, nonce, box) {
+      if (box.length < TAG_BYTES) return undefined;
       const data = new Uint8Array(box.length - TAG_BYTES);
-      if (!sodium.crypto_secretbox_open_easy(data, box, nonce, key)) throw new Error("invalid tag");
-      return data;
+      return sodium.crypto_secretbox_open_easy(data, box, nonce, key) ? data : undefined;
     },
   };
 }
@@ -85,7 +98,9 @@ function toMontgomery(sodium: Sodium, publicKey: Uint8Array): Uint8Array | undef
   try {
     sodium.crypto_sign_ed25519_pk_to_curve25519(converted, publicKey);
     return converted;
-  } catch {
+  } catch (cause) {
+    // The add-on throws for a wrong key as it does for any other failure.
+    if (isPublicKey(publicKey)) throw cause;
     return undefined;
   }
 }

@@ -31,8 +31,16 @@ export const portable: Primitives = {
     result.set(nonce, room);
     return result;
   },
-  // Noble's result is a part of a larger buffer, but an application may take the `.buffer` of a file's chunk.
-  unbox: (key, nonce, box) => new Uint8Array(xsalsa20poly1305(key, nonce).decrypt(box)),
+  unbox(key, nonce, box) {
+    if (box.length < TAG_BYTES) return undefined;
+    try {
+      // Noble's result is a part of a larger buffer, but an application may take the `.buffer` of a file's chunk.
+      return new Uint8Array(xsalsa20poly1305(key, nonce).decrypt(box));
+    } catch (cause) {
+      if (cause instanceof Error && cause.message === "invalid tag") return undefined;
+      throw cause;
+    }
+  },
 };
 
 function keyPair(seed: Uint8Array): KeyPair {
@@ -76,13 +84,16 @@ function verifier(publicKey: Uint8Array): Verify {
 }
 
 /** Like libsodium, this refuses Ed25519 keys that no seed yields. Web Crypto has no such check. */
-function isPublicKey(bytes: Uint8Array): boolean {
+export function isPublicKey(bytes: Uint8Array): boolean {
+  let point;
   try {
-    const point = ed25519.Point.fromBytes(bytes);
-    return !point.isSmallOrder() && point.isTorsionFree();
+    point = ed25519.Point.fromBytes(bytes);
   } catch {
+    // Noble's errors do not tell a wrong key from a failure of the platform, which would throw for this key too.
+    ed25519.Point.fromBytes(ed25519.Point.BASE.toBytes());
     return false;
   }
+  return !point.isSmallOrder() && point.isTorsionFree();
 }
 
 /** Imports a key once. Work with that key resolves with `undefined` if the platform cannot do it. */

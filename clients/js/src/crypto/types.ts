@@ -27,6 +27,6 @@ export interface Primitives {
   hashSoon(bytes: Uint8Array): Promise<Uint8Array> | Uint8Array;
   /** NaCl's `crypto_secretbox`. Returns `room` zeros for the caller's header, the nonce and the box, in one buffer. */
   box(key: Uint8Array, nonce: Uint8Array, data: Uint8Array, room: number): Bytes;
-  /** Throws if the box was altered, or made with another key. */
-  unbox(key: Uint8Array, nonce: Uint8Array, box: Uint8Array): Bytes;
+  /** Returns `undefined` if the box was altered, or made with another key. An exception is the platform's failure. */
+  unbox(key: Uint8Array, nonce: Uint8Array, box: Uint8Array): Bytes | undefined;
 }

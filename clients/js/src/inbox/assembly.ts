@@ -25,6 +25,8 @@ export class Assembly {
   status: "partial" | "complete" | "dropped" | "left" | "undecrypted" = "partial";
   /** Whether `isBlocked` is about to be asked for this partial file. */
   isBeingJudged = false;
+  /** Whether its turn came before the relay had delivered all, so that earlier messages may still wait there. */
+  mayHaveOvertaken = false;
   lastReceivedAt = 0;
   /** When the store was last searched for chunks that another tab has spooled. */
   searchedAt = 0;

@@ -16,6 +16,9 @@ const LONGEST_STEP_MS = 30_000;
 /** A job that resolves with "later" is *postponed* with its sender's later ones, until `resumePostponed` is called. */
 export type Work = () => Promise<"later" | void>;
 
+/** Is thrown by a job that has failed in the library's own work, and not in a handler. */
+export class OwnFailure extends WaystationError {}
+
 /** The unfinished jobs of one sender, of which there is at least one. */
 interface Lane {
   sender: string;
@@ -138,7 +141,7 @@ export class Dispatcher {
       else this.#schedule(lane);
     } catch (cause) {
       if (this.#isStopped) return;
-      this.report(new WaystationError("handler_failed", undefined, cause));
+      this.report(cause instanceof OwnFailure ? cause : new WaystationError("handler_failed", undefined, cause));
       lane.retry = setTimeout(() => {
         this.#schedule(lane);
         this.#next();

@@ -4,7 +4,7 @@ import { concatBytes } from "@noble/ciphers/utils.js";
 import { parseContents } from "../arguments.js";
 import type { Attachments, Opened } from "../attachments/attachments.js";
 import { ID_BYTES } from "../attachments/format.js";
-import { type Report, WaystationError } from "../errors.js";
+import { InvalidData, type Report, WaystationError } from "../errors.js";
 import { messageId, wantsReceipt } from "../numbering.js";
 import type { RefusedSenders } from "../refused-senders.js";
 import type { Records } from "../stores/records.js";
@@ -130,6 +130,7 @@ export class Handlers {
       if (isPointer) file = this.attachments.open(from, concatBytes(clear, plaintext));
       data = file?.data ?? plaintext;
     } catch (cause) {
+      if (plaintext && !(cause instanceof InvalidData)) throw cause;
       if (!plaintext && !this.options.onUnreadable) {
         throw new NotDecrypted("cipher_failed", `a message from ${from} stays at the relay: ${String(cause)}`, cause);
       }

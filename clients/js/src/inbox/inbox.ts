@@ -3,8 +3,8 @@
 import type { Attachments } from "../attachments/attachments.js";
 import { ID_BYTES } from "../attachments/format.js";
 import { claimedSenderOf, LaterFormat, openChunk, type ReceivedChunk } from "../blob.js";
-import { asError, type Reason, type Report, WaystationError } from "../errors.js";
-import { messageId } from "../numbering.js";
+import { asError, InvalidData, type Reason, type Report, WaystationError } from "../errors.js";
+import { countEarlier, messageId } from "../numbering.js";
 import type { RefusedSenders } from "../refused-senders.js";
 import { type Connection, NEGLIGIBLE_BYTES } from "../relay/connection.js";
 import type { Delivery, Limits } from "../relay/protocol.js";
@@ -14,7 +14,7 @@ import { backoff, DAY_MS, type Timer } from "../time.js";
 import type { CaughtUp, Options } from "../types.js";
 import { Acknowledgments, MAX_HELD } from "./acknowledgments.js";
 import { Assembly, keyOf, type Piece } from "./assembly.js";
-import { Dispatcher } from "./dispatcher.js";
+import { Dispatcher, OwnFailure } from "./dispatcher.js";
 import { Handled } from "./handled.js";
 import { FileLeft, Handlers, type Job, NotDecrypted, UNKNOWN_SENDER } from "./handlers.js";
 import { Receipts } from "./receipts.js";
@@ -32,17 +32,25 @@ const PARTIAL_FILE_TTL_MS = 7 * DAY_MS;
 const STALLED_MS = 2000;
 const SWEEP_MS = 1000;
 const LONGEST_BACKOFF_MS = 60_000;
+/** This is more than the number of the smallest blobs that fill a mailbox of the default size. */
+const MAX_UNDECIDED = 100_000;
+/** The dispatcher's name for the blobs that the platform has failed on. */
+const UNOPENED = "unopened";
 
 interface Session {
   connection: Connection;
   limits: Limits;
   backlog?: CaughtUp;
+  /** Whether the relay's last search has ended, and has reached all stores. */
+  isComplete?: boolean;
   /** The size of the first blob that found no room. Later ones are ignored too, which keeps their order. */
   missedBytes?: number;
   /** Whether a message was left at the relay because it is larger than the whole inbox. */
   hasSkipped?: boolean;
   hasKept?: boolean;
 }
+
+type Opened = ReceivedChunk | InvalidData | LaterFormat;
 
 /** The inbox's view of the outbox. */
 export interface Replies {
@@ -54,6 +62,8 @@ export interface Replies {
 export class Inbox {
   readonly #assemblies = new Map<string, Assembly>();
   readonly #unreadable = new Set<string>();
+  /** Blobs on which the platform has thrown, so that nothing is known about them. */
+  readonly #unopened = new Set<string>();
   /** Blobs of a later format. */
   readonly #kept = new Set<string>();
   /** Blobs that stay at the relay unless their sender is blocked, and whose turn has not come. */
@@ -72,6 +82,8 @@ export class Inbox {
   readonly #verdicts: Verdicts;
   #session?: Session;
   #timer?: Timer;
+  /** The relay's time at the first connection. */
+  #firstConnectedAt?: number;
   #arrivals = 0;
   #bytes = 0;
   #isStopped = false;
@@ -119,6 +131,7 @@ export class Inbox {
 
   resume(connection: Connection, limits: Limits): void {
     this.#session = { connection, limits };
+    this.#firstConnectedAt ??= connection.offer.serverTimeMs;
     this.#acks.resume(connection);
   }
 
@@ -145,7 +158,7 @@ export class Inbox {
     if (!this.#takesBlobs(session)) return;
     const isNew = sender !== undefined && !identity.knows(sender);
     if (!isNew && hasTime()) return this.#receive(session, delivery);
-    // If the sender is no key, the blob will turn out to be unreadable.
+    // The key agreement is repeated when the blob is opened, where its failure is dealt with.
     return Promise.resolve(isNew && identity.meet(sender).catch(() => {})).then(timeSlice).then(() => {
       if (this.#takesBlobs(session)) this.#receive(session, delivery);
     });
@@ -158,14 +171,44 @@ export class Inbox {
   #receive(session: Session, delivery: Delivery): void {
     if (!session.backlog) this.#dispatcher.extendTurn();
     if (this.#undecided.has(delivery.id)) return;
-    let chunk: ReceivedChunk;
+    let opened: Opened;
     try {
-      chunk = openChunk(this.options.identity, delivery.data);
-    } catch (cause) {
-      if (!(cause instanceof LaterFormat)) return this.#receiveUnreadable(session, delivery, cause);
-      const { from } = cause;
-      return this.#leave(from, delivery, this.#keep.bind(this, session, delivery.id, `one is from ${from}`));
+      opened = this.#open(delivery);
+    } catch {
+      return this.#openLater(session, delivery);
     }
+    this.#take(session, delivery, opened);
+  }
+
+  #open({ data }: Delivery): Opened {
+    try {
+      return openChunk(this.options.identity, data);
+    } catch (cause) {
+      if (cause instanceof InvalidData || cause instanceof LaterFormat) return cause;
+      throw new OwnFailure("platform", `a blob stays at the relay, and is tried again: ${String(cause)}`, cause);
+    }
+  }
+
+  /** Repeats `#open` with the pauses of a handler that throws. Other blobs pass meanwhile. */
+  #openLater(session: Session, delivery: Delivery): void {
+    if (!this.#reserve(session, this.#unopened, delivery)) return;
+    this.#dispatcher.add(UNOPENED, () => {
+      const opened = this.#open(delivery);
+      this.#free(this.#unopened, delivery.id, delivery.data.length);
+      // Otherwise the next connection brings the blob again.
+      if (this.#takesBlobs(this.#session)) this.#take(this.#session, delivery, opened);
+      return Promise.resolve();
+    });
+  }
+
+  #take(session: Session, delivery: Delivery, opened: Opened): void {
+    if (opened instanceof InvalidData) return this.#receiveUnreadable(session, delivery, opened);
+    if (this.#undecided.size >= MAX_UNDECIDED) return this.#miss(session, 0);
+    if (!(opened instanceof LaterFormat)) return this.#receiveChunk(session, delivery, opened);
+    this.#leave(opened.from, delivery, this.#keep.bind(this, session, delivery.id, `one is from ${opened.from}`));
+  }
+
+  #receiveChunk(session: Session, delivery: Delivery, chunk: ReceivedChunk): void {
     if (!session.backlog) this.#reorder.extend(chunk);
     const known = this.#assemblies.get(keyOf(chunk))?.pieces.get(delivery.id);
     if (known?.isSpooled || this.#runs.hasRecorded(chunk)) return this.#acks.send(delivery.id, chunk.data.length);
@@ -186,6 +229,7 @@ export class Inbox {
     const session = this.#session;
     if (!session || session.backlog) return;
     session.backlog = backlog;
+    session.isComplete = backlog.complete;
     this.#reorder.flush();
     this.#sweepLater(session, 0);
     await this.refresh();
@@ -201,6 +245,9 @@ export class Inbox {
 
   async #unhandled(): Promise<Reason | undefined> {
     const session = this.#session;
+    // A blob that opens at its second attempt joins the queue only then.
+    if (this.#unopened.size > 0) await this.#dispatcher.drained();
+    if (this.#unopened.size > 0) return "platform";
     await this.#reorder.drained();
     const hasPassed = await this.#dispatcher.drained();
     await this.#runs.end();
@@ -226,7 +273,9 @@ export class Inbox {
     if (!session?.backlog) return "disconnected";
     // The sender of a message may have been blocked since its first chunks came.
     for (const file of this.#partialFiles()) if (this.#verdicts.isPostponed(file.first.from)) this.#judge(file);
-    const { reason } = await session.connection.catchUp();
+    session.isComplete = false;
+    const { complete, reason } = await session.connection.catchUp();
+    session.isComplete = complete;
     await this.refresh();
     return reason ?? (session.missedBytes === undefined ? undefined : "inbox_full");
   }
@@ -258,10 +307,31 @@ export class Inbox {
   }
 
   #admits(session: Session, bytes: number): boolean {
-    if (this.#hasRoom(bytes)) return true;
+    const hasRoom = this.#hasRoom(bytes);
+    if (!hasRoom) this.#miss(session, bytes);
+    return hasRoom;
+  }
+
+  #miss(session: Session, bytes: number): void {
     session.missedBytes = bytes;
     this.report(new WaystationError("inbox_full"));
-    return false;
+  }
+
+  /** Takes room for a blob that belongs to no message, and adds it to `ids`. Returns false if it is to be ignored. */
+  #reserve(session: Session, ids: Set<string>, { id, data: { length } }: Delivery): boolean {
+    if (this.#isTooLarge(session, length)) {
+      this.#skip(session, length);
+      return false;
+    }
+    if (ids.has(id) || !this.#admits(session, length)) return false;
+    ids.add(id);
+    this.#bytes += length + ENTRY_BYTES;
+    return true;
+  }
+
+  #free(ids: Set<string>, id: string, bytes: number): void {
+    ids.delete(id);
+    this.#bytes -= bytes + ENTRY_BYTES;
   }
 
   #hasRoom(bytes: number): boolean {
@@ -296,7 +366,10 @@ export class Inbox {
         await this.#handle(assembly, job);
       }
     };
-    this.#reorder.add({ from, stream, sequence }, () => this.#verdicts.inTurn(from, () => assembly.waitingBlob, work));
+    this.#reorder.add({ from, stream, sequence }, () => {
+      assembly.mayHaveOvertaken = !this.#session?.isComplete || this.#session.missedBytes !== undefined;
+      this.#verdicts.inTurn(from, () => assembly.waitingBlob, work);
+    });
   }
 
   #retry(from: string, scope: "all" | "leading", isBlocked: boolean): Promise<void> {
@@ -313,7 +386,7 @@ export class Inbox {
       await this.#runs.once(assembly.first, async (missing) => {
         // The client may have been closed while another tab held the lock.
         if (this.#isStopped) throw new WaystationError("closed");
-        await job?.(missing);
+        await job?.(this.#lacksBeginning(assembly) ? countEarlier(assembly.first) : missing);
       });
       await this.#release(assembly);
     } catch (cause) {
@@ -330,6 +403,13 @@ export class Inbox {
         if (!this.#isStopped) this.report(new WaystationError("handler_failed", undefined, error));
       });
     }
+  }
+
+  /** Whether a stream's earlier messages count as missing even without a store, which would know of earlier clients. */
+  #lacksBeginning({ first, mayHaveOvertaken }: Assembly): boolean {
+    if (this.#handled.nextOf(first) !== undefined) return false;
+    // A stream begins at its sender's time in microseconds.
+    return mayHaveOvertaken || first.sequence / 1000 > (this.#firstConnectedAt ?? Infinity);
   }
 
   #receivePart(file: Assembly, piece: Piece): void {
@@ -400,17 +480,13 @@ export class Inbox {
     });
   }
 
-  #receiveUnreadable(session: Session, { id, claimedSender, data }: Delivery, cause: unknown): void {
-    const size = data.length;
-    if (this.#isTooLarge(session, size)) return this.#skip(session, size);
-    if (this.#unreadable.has(id) || !this.#admits(session, size)) return;
-    this.#unreadable.add(id);
-    this.#bytes += size + ENTRY_BYTES;
+  #receiveUnreadable(session: Session, delivery: Delivery, cause: InvalidData): void {
+    const { id, claimedSender, data } = delivery;
+    if (!this.#reserve(session, this.#unreadable, delivery)) return;
     this.#dispatcher.add(UNKNOWN_SENDER, async () => {
       await this.#handlers.unreadable({ claimedSender, data, cause }, id);
-      this.#unreadable.delete(id);
-      this.#bytes -= size + ENTRY_BYTES;
-      this.#acks.send(id, size);
+      this.#free(this.#unreadable, id, data.length);
+      this.#acks.send(id, data.length);
     });
   }
 

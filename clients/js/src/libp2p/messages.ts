@@ -1,9 +1,8 @@
 /** On a stream, each message has its length in front, as an unsigned varint. */
 
 import { concatBytes } from "@noble/ciphers/utils.js";
+import { MAX_FRAME_BYTES } from "../relay/protocol.js";
 
-/** This is twice the largest blob that a relay stores. */
-const MAX_MESSAGE_BYTES = 32 * 1024 * 1024;
 const MAX_LENGTH_BYTES = 4;
 
 export function withLength(message: Uint8Array): Uint8Array {
@@ -39,7 +38,7 @@ export class MessageReader {
   /** Returns room for the message if this byte is the last of its length. */
   #readLength(byte: number): Uint8Array<ArrayBuffer> | undefined {
     this.#length |= (byte & 0x7f) << (7 * this.#lengthBytes++);
-    if (this.#length > MAX_MESSAGE_BYTES || this.#lengthBytes > MAX_LENGTH_BYTES) {
+    if (this.#length > MAX_FRAME_BYTES || this.#lengthBytes > MAX_LENGTH_BYTES) {
       throw new Error("a message is too long");
     }
     return byte < 0x80 ? new Uint8Array(this.#length) : undefined;

@@ -10,12 +10,12 @@ const SLICE_BYTES = 64 * 1024;
 
 export class StreamSocket implements Socket {
   readonly OPEN = 1;
+  bufferedAmount = 0;
   onopen?: () => void;
   onmessage?: (event: { data: unknown }) => void;
   onerror?: (event: { message?: string }) => void;
   readonly #closed = new AbortController();
   readonly #reader = new MessageReader();
-  /** The windows of the outbox and of attachments bound this queue, as they bound the buffer of a WebSocket. */
   readonly #slices: Uint8Array[] = [];
   #stream?: PeerStream;
 
@@ -35,6 +35,7 @@ export class StreamSocket implements Socket {
   send(message: string | Uint8Array): void {
     const bytes = withLength(typeof message === "string" ? new TextEncoder().encode(message) : message);
     for (let at = 0; at < bytes.length; at += SLICE_BYTES) this.#slices.push(bytes.subarray(at, at + SLICE_BYTES));
+    this.bufferedAmount += bytes.length;
     this.#flush();
   }
 
@@ -61,7 +62,11 @@ export class StreamSocket implements Socket {
 
   #flush(): void {
     try {
-      while (this.#slices.length > 0 && this.#stream?.writeBufferLength === 0) this.#stream.send(this.#slices.shift()!);
+      while (this.#slices.length > 0 && this.#stream?.writeBufferLength === 0) {
+        const slice = this.#slices.shift()!;
+        this.bufferedAmount -= slice.length;
+        this.#stream.send(slice);
+      }
     } catch (cause) {
       this.#fail(cause);
     }

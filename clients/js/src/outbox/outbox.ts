@@ -231,7 +231,7 @@ function parseList(recipients: Iterable<string>): string[] {
 export function parseTerms({ signal, timeoutMs, lifetimeMs, wake = true }: SendOptions): Terms {
   const after = (ms: unknown, name: string): number | undefined => {
     const time = Date.now() + parsePositive(ms ?? Infinity, name);
-    return time < Number.MAX_SAFE_INTEGER ? time : undefined;
+    return time < Infinity ? Math.min(time, Number.MAX_SAFE_INTEGER) : undefined;
   };
   const terms = { deadline: after(timeoutMs, "timeoutMs"), expiresAt: after(lifetimeMs, "lifetimeMs"), isQuiet: !wake };
   if (typeof wake !== "boolean") throw invalid("wake must be true or false");

@@ -9,7 +9,7 @@ import type { Identity } from "../identity.js";
 import { messageId } from "../numbering.js";
 import { timeSlice } from "../slices.js";
 import type { Records } from "../stores/records.js";
-import { DAY_MS, deferred, type Timer } from "../time.js";
+import { deferred, stepTowards, type Timer } from "../time.js";
 import type { Cipher, CopyOutcome, Options, PendingSend, SendOptions, Sent } from "../types.js";
 import type { Confirmations } from "./confirmations.js";
 import { type Address, save, type SavedSend } from "./saved.js";
@@ -58,6 +58,7 @@ export class Send implements Outgoing {
   #progress = -1;
   #savedCopies: number;
   #isSaved = false;
+  #isResumed = false;
   #hasFailed = false;
 
   constructor(saved: SavedSend, private readonly options: SendOptions, private readonly context: SendContext) {
@@ -106,6 +107,7 @@ export class Send implements Outgoing {
   /** Takes the place of `prepare` for a send from the store. */
   resume(): void {
     this.#isSaved = true;
+    this.#isResumed = true;
     for (const transfer of this.transfers) transfer.isPartlySent = transfer.total > MAX_CHUNK_BYTES;
     void this.#start();
   }
@@ -145,9 +147,21 @@ export class Send implements Outgoing {
         await this.context.identity.meet(copy.transfer.to);
       } catch (cause) {
         copy.transfer.isPartlySent = false;
-        this.#fail(copy, asError(cause, "platform"));
+        const error = asError(cause, "platform");
+        if (this.#isResumed && error.reason === "platform") this.#leave(copy, error);
+        else this.#fail(copy, error);
       }
     }
+  }
+
+  /** Rejects a copy, and leaves it in the store for the next client, because the failure says nothing about it. */
+  #leave(copy: Copy, error: WaystationError): void {
+    if (!this.#remove(copy)) return;
+    this.#unreported.add(copy.transfer);
+    this.context.scheduler.cancel(copy.transfer);
+    reject(copy, error);
+    // The outbox reports only failures that no handler hears of, and this is no outcome for `onSettled`.
+    if (this.context.onSettled) this.context.report(error);
   }
 
   #add({ to, position }: Address): void {
@@ -266,8 +280,7 @@ export class Send implements Outgoing {
         this.#fail(copy, new WaystationError(end === deadline ? "timeout" : "expired", reason, cause));
       }
     };
-    // Timers overflow at 25 days, so a long timeout is taken in steps.
-    if (end < Infinity) this.#timer = setTimeout(expire, Math.max(0, Math.min(DAY_MS, end - Date.now())));
+    if (end < Infinity) this.#timer = setTimeout(expire, stepTowards(end));
   }
 }
 

@@ -1,12 +1,13 @@
 /** A message on its way to the mailbox of one recipient, and how it is cut into chunks. */
 
+import { invalid } from "../arguments.js";
 import { BLOB_OVERHEAD, type Chunk, MAX_MESSAGE_BYTES, SHARING_OVERHEAD } from "../blob.js";
 import { WaystationError } from "../errors.js";
 import { Lru } from "../lru.js";
 import type { Position } from "../numbering.js";
 import { NEGLIGIBLE_BYTES } from "../relay/connection.js";
 import { type Limits, QUOTA_OVERHEAD } from "../relay/protocol.js";
-import { DAY_MS } from "../time.js";
+import { DAY_MS, secondsUntil } from "../time.js";
 
 /** A balancer may lead to each of a cluster's stores in turn. */
 const MAX_STORES = 256;
@@ -128,6 +129,12 @@ export class Transfer {
 /** A chunk for format 2 leaves at least a quarter of its frame to the recipients. */
 export function chunkBytesOf({ isShared, isReceipt, isPointer }: Terms, { chunkBytes, blobBytes }: Limits): number {
   return isShared || isReceipt || isPointer ? Math.min(chunkBytes, Math.ceil(0.75 * blobBytes)) : chunkBytes;
+}
+
+/** Returns an error if the relay, which keeps a blob for `maxSecs`, would delete it before `expiresAt`. */
+export function checkLifetime(expiresAt: number | undefined, maxSecs: number): WaystationError | undefined {
+  if ((secondsUntil(expiresAt) ?? 0) <= maxSecs) return undefined;
+  return invalid(`lifetimeMs exceeds the relay's limit of ${maxSecs} seconds`);
 }
 
 /** Returns an error if so many bytes do not even fit into an empty mailbox. */

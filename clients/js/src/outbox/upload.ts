@@ -8,7 +8,7 @@ import { messageId } from "../numbering.js";
 import type { Connection } from "../relay/connection.js";
 import type { Answer, Limits } from "../relay/protocol.js";
 import { secondsUntil } from "../time.js";
-import { checkSize, chunkBytesOf, type Terms, type Transfer } from "./transfer.js";
+import { checkLifetime, checkSize, chunkBytesOf, type Terms, type Transfer } from "./transfer.js";
 
 /** This is the relay's limit. */
 const MAX_COPIES = 128;
@@ -25,8 +25,11 @@ export interface Copy {
 export function checkTransfer(transfer: Transfer, limits: Limits): WaystationError | undefined {
   const { terms } = transfer.message;
   if (transfer.isWithdrawn) return undefined;
+  // After the device has slept, the send's timer is late.
   if (terms.expiresAt && terms.expiresAt <= Date.now()) return new WaystationError("expired");
-  return checkSize(transfer.total - transfer.sent, terms, limits);
+  if (terms.deadline && terms.deadline <= Date.now()) return new WaystationError("timeout");
+  const tooLong = checkLifetime(terms.expiresAt, limits.blobTtlSecs);
+  return tooLong ?? checkSize(transfer.total - transfer.sent, terms, limits);
 }
 
 /** Returns how many recipients can get the transfer's next chunk with one frame. */

@@ -4,6 +4,7 @@ import { redact } from "../admission/jwt.js";
 import { relayError, WaystationError } from "../errors.js";
 import { type Timer } from "../time.js";
 import type { CaughtUp } from "../types.js";
+import { Heartbeat } from "./heartbeat.js";
 import { Intake } from "./intake.js";
 import type { Parts } from "./parts.js";
 import { encodeRequest, parseIncoming } from "./protocol.js";
@@ -15,7 +16,8 @@ const SERVICE_RESTART = 1012;
 const UNAUTHORIZED = 4401;
 /** These refusals of admission share their close codes with other causes. */
 const NOT_ADMITTED_NOW = ["keys_unavailable", "admission_unavailable", "subject_rate", "subject_connections"];
-const HEARTBEAT_MS = 10_000;
+/** Uploads stay far below this. A node that delivers and never reads would let acknowledgments pile up. */
+const MAX_UNSENT_BYTES = 16 * 1024 * 1024;
 /** So many bytes cross even a slow link well within the timeout. */
 export const NEGLIGIBLE_BYTES = 16 * 1024;
 
@@ -51,7 +53,7 @@ export class Connection {
   readonly #requests: Request[] = [];
   #phase: "handshake" | "backlog" | "live" | "ended" = "handshake";
   #timer: Timer;
-  #idleMs = 0;
+  #heartbeat?: Heartbeat;
   #nextId = 0;
   #hasResponded = false;
   #hasCarriedChunk = false;
@@ -68,11 +70,11 @@ export class Connection {
     private readonly parts: Parts,
     private readonly events: ConnectionEvents,
   ) {
-    const intake = new Intake(socket);
+    const intake = new Intake(socket, () => this.end(new WaystationError("inbox_full")));
     this.#socket = socket;
     this.#socket.binaryType = "arraybuffer";
     this.#socket.onopen = () => this.#greet();
-    this.#socket.onmessage = ({ data }) => intake.add(() => this.#receive(data));
+    this.#socket.onmessage = ({ data }) => intake.add(() => this.#receive(data), sizeOf(data));
     this.#socket.onerror = (event) => {
       // Browsers keep the cause from the page.
       const cause = redact(event.message) || "the connection failed";
@@ -96,12 +98,18 @@ export class Connection {
     return this.ask({ type: "Ping" });
   }
 
+  /** Checks soon that the node still answers. */
+  doubt(): void {
+    this.#heartbeat?.doubt();
+  }
+
   /** Resolves when the node has delivered all that the relay has stored so far. Calls run one at a time. */
   catchUp(): Promise<CaughtUp> {
     return (this.#lastCatchUp = this.#lastCatchUp.then(async () => {
       const { promise } = (this.#caughtUp = Promise.withResolvers());
       const answer = await this.ask({ type: "CatchUp" });
-      if (answer?.type === "success") return promise;
+      if (answer?.type === "success") return promise.finally(() => (this.#caughtUp = undefined));
+      this.#caughtUp = undefined;
       return { complete: false, reason: answer ? relayError(answer.reason).reason : "disconnected" };
     }));
   }
@@ -156,6 +164,9 @@ export class Connection {
 
   #send(id: string, payload: object, data?: Uint8Array): void {
     if (this.#socket.readyState !== this.#socket.OPEN) return;
+    if ((this.#socket.bufferedAmount ?? 0) > MAX_UNSENT_BYTES) {
+      return queueMicrotask(() => this.end(new WaystationError("unresponsive", `${this.url} does not read`)));
+    }
     try {
       this.#socket.gather?.();
       this.#socket.send(encodeRequest(id, payload, data));
@@ -183,6 +194,8 @@ export class Connection {
       const bytes = new Uint8Array(data as ArrayBuffer);
       frame = parseIncoming(bytes);
       this.hasProgressed ||= frame.type === "part";
+      // More may be due, and only an answer confirms the acknowledgment.
+      if (frame.type === "part" || frame.type === "delivery") this.doubt();
       if (frame.type === "part") frame = this.parts.add(frame) ?? frame;
       this.#hasCarriedChunk ||= bytes.length > NEGLIGIBLE_BYTES;
       this.watchdog.received(bytes.length);
@@ -221,7 +234,8 @@ export class Connection {
     this.store = frame.storeId;
     clearTimeout(this.#timer);
     this.watchdog.answered();
-    this.#watch(Math.min(HEARTBEAT_MS, this.watchdog.baseMs, frame.limits.idleTimeoutMs / 3));
+    this.#heartbeat = new Heartbeat(this.watchdog.baseMs, frame.limits.idleTimeoutMs);
+    this.#watch(this.#heartbeat);
     this.events.connected(this, frame.limits);
   }
 
@@ -230,7 +244,7 @@ export class Connection {
     const isWhole = ({ id }: Request): boolean => id === answer.id || answer.id === "";
     const request = this.#requests.find((each) => isWhole(each) || each.expected[each.answers.length] === answer.id);
     if (!request) return;
-    this.#idleMs = 0;
+    this.#heartbeat?.answered();
     this.watchdog.answered();
     request.answers = isWhole(request) ? request.expected.map(() => answer) : [...request.answers, answer];
     if (request.answers.length < request.expected.length) return;
@@ -246,20 +260,26 @@ export class Connection {
     return this.#requests.some((request) => request.bytes > bytes + NEGLIGIBLE_BYTES);
   }
 
-  #watch(heartbeatMs: number): void {
+  #watch(heartbeat: Heartbeat): void {
     const since = performance.now();
+    const sinceByWall = Date.now();
     this.#timer = setTimeout(() => {
       const elapsedMs = performance.now() - since;
-      this.#watch(heartbeatMs);
-      this.#idleMs += elapsedMs;
-      const bytesRead = this.#socket.countBytesRead?.() ?? 0;
-      this.watchdog.received(bytesRead - this.#bytesRead);
-      this.#bytesRead = bytesRead;
+      this.#watch(heartbeat);
+      const bytesRead = this.#socket.countBytesRead?.();
+      // Only the wall clock runs while the device sleeps.
+      heartbeat.passed(Math.max(elapsedMs, Date.now() - sinceByWall), bytesRead === this.#bytesRead);
+      this.watchdog.received((bytesRead ?? 0) - this.#bytesRead);
+      this.#bytesRead = bytesRead ?? 0;
       if (this.#requests.length === 0) {
-        if (this.#idleMs >= heartbeatMs) void this.ping();
+        if (heartbeat.isDue(this.#phase === "backlog" || this.#caughtUp !== undefined)) void this.ping();
       } else if (this.watchdog.expiresAfter(elapsedMs, this.#phase === "backlog" || this.#hasCarriedChunk)) {
         this.end(new WaystationError("unresponsive", this.url));
       }
-    }, heartbeatMs / 10);
+    }, heartbeat.tickMs);
   }
+}
+
+function sizeOf(data: unknown): number {
+  return typeof data === "string" ? data.length : ((data as ArrayBuffer | undefined)?.byteLength ?? 0);
 }

@@ -65,18 +65,23 @@ export class Dialer {
   start(sockets: Sockets): void {
     if (this.#isStopped) return;
     this.#sockets = sockets;
-    globalThis.addEventListener?.("online", this.#skipBackoff);
+    globalThis.addEventListener?.("online", this.#wake);
+    globalThis.document?.addEventListener?.("visibilitychange", this.#wake);
     this.#dial();
   }
 
   stop(error: WaystationError): void {
     this.#isStopped = true;
-    globalThis.removeEventListener?.("online", this.#skipBackoff);
+    globalThis.removeEventListener?.("online", this.#wake);
+    globalThis.document?.removeEventListener?.("visibilitychange", this.#wake);
     clearTimeout(this.#timer);
     this.#connection?.end(error);
   }
 
-  readonly #skipBackoff = (): void => {
+  /** The network has changed, or the user is back, so this is the moment to have a connection that works. */
+  readonly #wake = ({ type }: Event): void => {
+    if (type === "visibilitychange" && document.hidden) return;
+    this.#connection?.doubt();
     if (this.#timer !== undefined && this.#retryTimes.waitMs(this.url) === 0) this.#dial();
   };
 

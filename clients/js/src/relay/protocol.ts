@@ -1,7 +1,8 @@
 /** The mailbox protocol with the extensions `answers` and `raw`. Nothing that a node sends is trusted to be valid. */
 
+import { CHUNK_BYTES, CHUNK_OVERHEAD } from "../attachments/format.js";
 import { BLOB_OVERHEAD, MAX_CHUNK_BYTES } from "../blob.js";
-import { decodeFrame, encodeFrame } from "../frame.js";
+import { decodeFrame, encodeFrame, headerBytesOf } from "../frame.js";
 import { count, members, text } from "../json.js";
 import type { RefusedSender } from "../types.js";
 
@@ -10,6 +11,13 @@ export const FEATURES = ["answers", "raw"];
 const REQUIRED_FEATURE = "to_keys";
 export const LONGEST_RETRY_AFTER_MS = 300_000;
 const TEMPORARY = ["node_full", "unavailable", "rate_limited", "mailbox_full", "sender_share"];
+
+/** This is twice the largest blob that a relay stores. */
+export const MAX_FRAME_BYTES = 32 * 1024 * 1024;
+/** Parsed JSON takes many times the memory of its text. The longest that the library needs lists refused senders. */
+const MAX_HEADER_BYTES = 512 * 1024;
+/** The inbox counts a fixed amount for all that it keeps beside a blob's data, so these bound that. */
+const MAX_KEPT = { id: 128, sender: 512, header: 1024 };
 
 /** A chunk counts against quotas with this many bytes beyond its data. The relay adds 512 to each blob. */
 export const QUOTA_OVERHEAD = BLOB_OVERHEAD + 512;
@@ -24,6 +32,9 @@ export interface Limits {
   shareBytes: number;
   shareBlobs: number;
   idleTimeoutMs: number;
+  /** The longest lifetimes that the relay grants. */
+  blobTtlSecs: number;
+  attachmentTtlSecs: number;
 }
 
 /** The optional parts of a node's handshake. */
@@ -84,8 +95,11 @@ export function encodeRequest(id: string, payload: object, data?: Uint8Array): U
   return encodeFrame({ version: 1, message_id: id, timestamp: Math.floor(Date.now() / 1000), payload }, data);
 }
 
-/** Throws if the bytes are not a frame. Receipts and unknown types are "other". */
+/** Throws if the bytes are not a frame. Receipts, unknown types and overlong JSON are "other". */
 export function parseIncoming(frame: Uint8Array): Incoming {
+  const headerBytes = headerBytesOf(frame);
+  if (frame.length > MAX_FRAME_BYTES) throw new Error("a frame is too long");
+  if (headerBytes > MAX_HEADER_BYTES) return { type: "other" };
   const { header, data } = decodeFrame(frame);
   const id = text(members(header).message_id);
   const payload = members(members(header).payload);
@@ -97,16 +111,18 @@ export function parseIncoming(frame: Uint8Array): Incoming {
       if (!/^[0-9a-f]{64}$/.test(text(payload.challenge))) throw new Error("the challenge is not 64 hex digits");
       return { type: "challenge", challenge: text(payload.challenge) };
     case "EncryptedUpdate":
-      return { type: "delivery", id, claimedSender: text(payload.sender_id), data };
+      return { type: "delivery", ...parseBlob(id, payload, data, headerBytes) };
     case "BlobPart": {
       const [offset = 0, total = 0] = [count(payload.offset), count(payload.total)];
-      return { type: "part", id, claimedSender: text(payload.sender_id), data, offset, total };
+      return { type: "part", ...parseBlob(id, payload, data, headerBytes), offset, total };
     }
     case "Acknowledgment":
       return parseAcknowledgment(payload);
     case "Pong":
       return { type: "success", id };
     case "AttachmentChunk":
+      // The file's owner may have stored such a chunk, so it fails the download, and not the connection.
+      if (frame.length > CHUNK_BYTES.most + CHUNK_OVERHEAD + MAX_KEPT.header) return { type: "success", id };
       return { type: "success", id, data };
     case "RefusedSenders":
       return { type: "success", id, senders: Array.isArray(payload.senders) ? payload.senders.map(parseRefused) : [] };
@@ -117,6 +133,14 @@ export function parseIncoming(frame: Uint8Array): Incoming {
     default:
       return { type: "other" };
   }
+}
+
+function parseBlob(id: string, payload: Record<string, unknown>, data: Uint8Array, headerBytes: number) {
+  if (id.length > MAX_KEPT.id) throw new Error("the id of a blob is too long");
+  const sender = text(payload.sender_id);
+  const claimedSender = sender.length > MAX_KEPT.sender ? "" : sender;
+  // The data is a view, which keeps its whole frame in memory.
+  return { id, claimedSender, data: headerBytes > MAX_KEPT.header ? new Uint8Array(data) : data };
 }
 
 function parseHandshake(payload: Record<string, unknown>): Incoming {
@@ -163,5 +187,7 @@ function parseLimits(limits: Record<string, unknown>): Limits {
     shareBytes: Math.min(limit("sender_bytes"), limit("mailbox_bytes")),
     shareBlobs: Math.min(limit("sender_blobs"), limit("mailbox_blobs")),
     idleTimeoutMs: Math.max(1000, limit("idle_timeout_ms")),
+    blobTtlSecs: limit("blob_ttl_secs"),
+    attachmentTtlSecs: Math.min(limit("blob_ttl_secs"), limit("attachment_ttl_secs")),
   };
 }

@@ -1,14 +1,18 @@
 /** The WebSocket of the platform. Node uses the package `ws`, because its own class cannot be cut or paused. */
 
 import type { Socket as TcpSocket } from "node:net";
-import { isMultiaddr } from "../arguments.js";
+import { isMultiaddr, mailboxUrlOf } from "../arguments.js";
 import { type Reason, WaystationError } from "../errors.js";
 import type { Options, SocketClass } from "../types.js";
+import { MAX_FRAME_BYTES } from "./protocol.js";
+import { proxyFor } from "./proxy.js";
+import { fetchThrough, through } from "./tunnel.js";
 
 /** The part of a WebSocket that the library uses, and that a transport therefore imitates. */
 export interface Socket {
   readonly OPEN: number;
   readonly readyState: number;
+  readonly bufferedAmount?: number;
   binaryType?: string;
   onopen?: () => void;
   onmessage?: (event: { data: unknown }) => void;
@@ -41,19 +45,29 @@ export interface Sockets {
 }
 
 /** A client that has only multiaddrs needs no WebSocket. */
-export async function loadSockets(urls: string[], { identity, transport, WebSocket }: Options): Promise<Sockets> {
-  const openUrl = urls.every(isMultiaddr) ? undefined : await loadWebSockets(WebSocket);
+export async function loadSockets(urls: string[], options: Options, timeoutMs: number): Promise<Sockets> {
+  const { identity, transport, WebSocket } = options;
+  const openUrl = urls.every(isMultiaddr) ? undefined : await loadWebSockets(timeoutMs, WebSocket);
   return {
-    open: (url, token, onRefused) => (isMultiaddr(url) ? transport!.open(url, token) : openUrl!(url, token, onRefused)),
+    open(url, token, onRefused) {
+      return isMultiaddr(url) ? transport!.open(url, token) : openUrl!(mailboxUrlOf(url), token, onRefused);
+    },
     areProven: (url) => isMultiaddr(url) && transport?.provenId === identity.id,
   };
 }
 
+/** Fetches from a node by the way that its WebSocket takes. It follows no redirect. */
+export function fetchFromNode(url: string, timeoutMs: number, signal: AbortSignal, headers?: Record<string, string>) {
+  const proxy = globalThis.process?.versions?.node ? proxyFor(url, globalThis.process.env) : undefined;
+  if (proxy) return fetchThrough({ url, proxy, timeoutMs }, signal, headers);
+  return fetch(url, { headers, signal, redirect: "manual" });
+}
+
 /** Imports `ws` only under Node, so that a page needs neither the package nor a bundler. Rejects with `platform`. */
-async function loadWebSockets(given?: SocketClass): Promise<OpenSocket> {
+async function loadWebSockets(timeoutMs: number, given?: SocketClass): Promise<OpenSocket> {
   if (!given && globalThis.process?.versions?.node) {
     try {
-      return await loadWs();
+      return await loadWs(timeoutMs);
     } catch (cause) {
       const advice = `the package ws does not load, so keep it out of your bundle: ${String(cause)}`;
       if (!globalThis.WebSocket) throw new WaystationError("platform", advice, cause);
@@ -68,7 +82,7 @@ async function loadWebSockets(given?: SocketClass): Promise<OpenSocket> {
   };
 }
 
-async function loadWs(): Promise<OpenSocket> {
+async function loadWs(timeoutMs: number): Promise<OpenSocket> {
   // Next.js replaces the optional add-ons of ws with empty modules, which ws then calls.
   const { env } = globalThis.process;
   const switches = ["WS_NO_BUFFER_UTIL", "WS_NO_UTF_8_VALIDATE"].filter((name) => env[name] === undefined);
@@ -80,7 +94,9 @@ async function loadWs(): Promise<OpenSocket> {
       const turn = turns.get(url) ?? 0;
       turns.set(url, turn + 1);
       const headers = token ? { Authorization: `Bearer ${token}` } : undefined;
-      const socket = new Socket(url, { headers, ...beginningAt(turn) });
+      const proxy = proxyFor(url, env);
+      const route = proxy ? through({ url, proxy, timeoutMs }) : beginningAt(turn);
+      const socket = new Socket(url, { headers, maxPayload: MAX_FRAME_BYTES, perMessageDeflate: false, ...route });
       // Bun's replacement for ws lacks these events, and warns of a listener.
       if (onRefused && !globalThis.process.versions.bun) {
         socket.on("upgrade", ({ socket: tcp }) => Object.assign(socket, extrasOf(tcp)));

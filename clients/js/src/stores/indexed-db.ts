@@ -2,6 +2,8 @@ import type { Store } from "../types.js";
 import { Batches } from "./batches.js";
 
 const TABLE = "records";
+/** Browsers give these names to the errors of a connection that has closed, or has lost its process. */
+const LOST_CONNECTION = ["InvalidStateError", "UnknownError"];
 
 interface Operation {
   mode: IDBTransactionMode;
@@ -11,7 +13,7 @@ interface Operation {
 
 /** Returns a store in the IndexedDB database `name`. Tabs, workers and identities may share it. */
 export function indexedDbStore(name = "waystation"): Store {
-  let opening: Promise<IDBDatabase> | undefined;
+  let connection: IDBDatabase | undefined;
 
   function open(): Promise<IDBDatabase> {
     return new Promise((resolve, reject) => {
@@ -21,29 +23,24 @@ export function indexedDbStore(name = "waystation"): Store {
       request.onsuccess = () => {
         const database = request.result;
         // An open database would block the application from deleting it. The next operation opens it again.
-        database.onversionchange = database.onclose = () => {
-          database.close();
-          opening = undefined;
-        };
+        database.onversionchange = () => database.close();
         resolve(database);
       };
     });
   }
 
-  /** Resolves with each operation's requests, which have their results by then. */
-  async function transactAll(operations: Operation[]): Promise<unknown[]> {
-    opening ??= open().catch((error: unknown) => {
-      opening = undefined;
-      throw error;
-    });
-    const mode = operations.every((each) => each.mode === "readonly") ? "readonly" : "readwrite";
-    const transaction = (await opening).transaction(TABLE, mode, { durability: "strict" });
-    const table = transaction.objectStore(TABLE);
-    const requests = operations.map(({ work }) => work(table));
-    return new Promise((resolve, reject) => {
-      transaction.oncomplete = () => resolve(requests);
-      transaction.onabort = () => reject(transaction.error ?? new Error("IndexedDB has aborted a transaction"));
-    });
+  /** A browser may close the connection without an event, so only a failed transaction shows that. */
+  async function transactAll(operations: Operation[], attempts = 2): Promise<unknown[]> {
+    try {
+      connection ??= await open();
+      return await perform(connection, operations);
+    } catch (cause) {
+      if (!LOST_CONNECTION.includes((cause as Error | undefined)?.name ?? "")) throw cause;
+      connection?.close();
+      connection = undefined;
+      if (attempts === 1) throw cause;
+      return transactAll(operations, attempts - 1);
+    }
   }
 
   const batches = new Batches(transactAll);
@@ -76,6 +73,18 @@ export function indexedDbStore(name = "waystation"): Store {
       await (locks ? locks.request(`${name}.${lockName}`, task) : task());
     },
   };
+}
+
+/** Resolves with each operation's requests, which have their results by then. */
+function perform(database: IDBDatabase, operations: Operation[]): Promise<unknown[]> {
+  const mode = operations.every((each) => each.mode === "readonly") ? "readonly" : "readwrite";
+  const transaction = database.transaction(TABLE, mode, { durability: "strict" });
+  const table = transaction.objectStore(TABLE);
+  const requests = operations.map(({ work }) => work(table));
+  return new Promise((resolve, reject) => {
+    transaction.oncomplete = () => resolve(requests);
+    transaction.onabort = () => reject(transaction.error ?? new Error("IndexedDB has aborted a transaction"));
+  });
 }
 
 function rangeOf(prefix: string): IDBKeyRange {

@@ -1,4 +1,4 @@
-import { asError, type Report, WaystationError } from "../errors.js";
+import { asError, InvalidData, type Report, WaystationError } from "../errors.js";
 import { decodeFrame, encodeFrame } from "../frame.js";
 import type { Identity } from "../identity.js";
 import { timeSlice } from "../slices.js";
@@ -38,11 +38,18 @@ export class Records {
 
   /** Returns the records that can be read, and reports any failure. */
   async list<Header>(prefix: string): Promise<Saved<Header>[]> {
-    return (await this.read<Header>(prefix).catch(this.report)) ?? [];
+    return (await this.#read<Header>(prefix, this.report).catch(this.report)) ?? [];
   }
 
   /** Like `list`, for a caller that must not take a failure for "none". Rejects with `store_failed`. */
-  async read<Header>(prefix: string): Promise<Saved<Header>[]> {
+  read<Header>(prefix: string): Promise<Saved<Header>[]> {
+    return this.#read(prefix, (error) => {
+      throw error;
+    });
+  }
+
+  /** Drops a record only if its box does not open. After any other failure the record stays, and `failed` is called. */
+  async #read<Header>(prefix: string, failed: Report): Promise<Saved<Header>[]> {
     const entries = await this.#use((store) => store.list(this.#prefix + prefix));
     const saved: Saved<Header>[] = [];
     for (const [fullKey, value] of entries ?? []) {
@@ -52,8 +59,12 @@ export class Records {
         const { header, data } = decodeFrame(this.identity.unbox(this.identity.id, value));
         saved.push({ key, header: header as Header, data });
       } catch (cause) {
-        this.report(new WaystationError("store_failed", `the record ${key} is damaged, and is dropped`, cause));
-        void this.delete(key);
+        if (cause instanceof InvalidData) {
+          this.report(new WaystationError("store_failed", `the record ${key} is damaged, and is dropped`, cause));
+          void this.delete(key);
+        } else {
+          failed(new WaystationError("store_failed", `the record ${key} cannot be read now: ${String(cause)}`, cause));
+        }
       }
     }
     return saved;

@@ -1,0 +1,51 @@
+/**
+ * Decides when a connection without open requests sends a ping.
+ *
+ * A ping and its answer take about 400 bytes with TLS, and the relay's own pings already keep routers and proxies from
+ * forgetting the connection. So pings are quick only while the client waits for something, or doubts the connection.
+ */
+
+const QUICK_MS = 10_000;
+/** This is just below a multiple of the relay's 30 seconds, so that it takes the place of one of the relay's pings. */
+const IDLE_MS = 145_000;
+/** The relay pings within this time, because proxies close a connection that is silent for longer. */
+const SILENCE_MS = 60_000;
+
+export class Heartbeat {
+  readonly tickMs: number;
+  readonly #quickMs: number;
+  readonly #idleMs: number;
+  #sinceAnswerMs = 0;
+  #silentMs = 0;
+  #isInDoubt = false;
+
+  constructor(answerTimeoutMs: number, idleTimeoutMs: number) {
+    this.#quickMs = Math.min(QUICK_MS, answerTimeoutMs, idleTimeoutMs / 3);
+    this.#idleMs = Math.min(IDLE_MS, idleTimeoutMs / 2);
+    this.tickMs = this.#quickMs / 10;
+  }
+
+  answered(): void {
+    this.#sinceAnswerMs = 0;
+    this.#silentMs = 0;
+    this.#isInDoubt = false;
+  }
+
+  /** Makes the next ping a quick one. */
+  doubt(): void {
+    this.#isInDoubt = true;
+  }
+
+  /** `isSilent` says that not even a WebSocket ping has arrived, which a browser cannot tell. */
+  passed(elapsedMs: number, isSilent: boolean): void {
+    // The device has slept, or the tab was frozen, and the connection may not have survived that.
+    if (elapsedMs > this.tickMs + SILENCE_MS) this.doubt();
+    this.#sinceAnswerMs += elapsedMs;
+    this.#silentMs = isSilent ? this.#silentMs + elapsedMs : 0;
+  }
+
+  isDue(isWaiting: boolean): boolean {
+    const intervalMs = isWaiting || this.#isInDoubt ? this.#quickMs : this.#idleMs;
+    return this.#sinceAnswerMs >= intervalMs || this.#silentMs >= SILENCE_MS;
+  }
+}
