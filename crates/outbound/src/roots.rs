@@ -17,6 +17,22 @@ use waystation_platform::{CA_BUNDLES, file};
 /// file was named by mistake.
 pub const MAX_BUNDLE_BYTES: u64 = 1024 * 1024;
 
+/// The places in which the system keeps its authorities.
+struct SystemPaths {
+    directory: Option<&'static str>,
+    bundles: &'static [&'static str],
+}
+
+impl SystemPaths {
+    /// Only Unix has any. On Windows, `/etc` would be `C:\etc`, which every user may create.
+    fn of(family: &str) -> Self {
+        match family {
+            "unix" => Self { directory: Some("/etc/ssl/certs"), bundles: CA_BUNDLES },
+            _ => Self { directory: None, bundles: &[] },
+        }
+    }
+}
+
 /// Returns the authorities of Mozilla's root programme, of the system, and of `SSL_CERT_FILE` and `SSL_CERT_DIR`.
 #[must_use]
 pub fn public_roots(environment: &BTreeMap<String, OsString>) -> RootCertStore {
@@ -35,10 +51,15 @@ pub fn public_roots(environment: &BTreeMap<String, OsString>) -> RootCertStore {
 /// Unusable files and certificates are skipped, because they are meant for all programs on the machine.
 #[must_use]
 pub fn system_roots(environment: &BTreeMap<String, OsString>) -> RootCertStore {
+    roots_in(&SystemPaths::of(std::env::consts::FAMILY), environment)
+}
+
+fn roots_in(system: &SystemPaths, environment: &BTreeMap<String, OsString>) -> RootCertStore {
     let named = |name: &str| environment.get(name).filter(|value| !value.is_empty()).map(Path::new);
     let mut roots = RootCertStore::empty();
     // The paths are given, because `load_native_certs` leaves out both defaults as soon as one variable is set.
-    for directory in std::env::split_paths(named("SSL_CERT_DIR").unwrap_or(Path::new("/etc/ssl/certs"))) {
+    let directories = named("SSL_CERT_DIR").or(system.directory.map(Path::new));
+    for directory in directories.into_iter().flat_map(std::env::split_paths) {
         roots.add_parsable_certificates(load_certs_from_paths(None, Some(&directory)).certs);
     }
     let bundle = match named("SSL_CERT_FILE") {
@@ -47,7 +68,7 @@ pub fn system_roots(environment: &BTreeMap<String, OsString>) -> RootCertStore {
             let text = file::read(path, 8 * MAX_BUNDLE_BYTES).unwrap_or_default();
             CertificateDer::pem_reader_iter(text.as_slice()).flatten().collect()
         }
-        None => load_certs_from_paths(CA_BUNDLES.iter().map(Path::new).find(|path| path.exists()), None).certs,
+        None => load_certs_from_paths(system.bundles.iter().map(Path::new).find(|path| path.exists()), None).certs,
     };
     roots.add_parsable_certificates(bundle);
     roots
@@ -82,6 +103,16 @@ mod tests {
         let all = public_roots(&["SSL_CERT_FILE", "SSL_CERT_DIR"].map(|name| (name.into(), "/dev/null".into())).into());
         assert_eq!(system.is_empty(), !CA_BUNDLES.iter().any(|path| Path::new(path).exists()));
         assert!(system.roots.iter().chain(webpki_roots::TLS_SERVER_ROOTS).all(|root| all.roots.contains(root)));
+    }
+
+    #[test]
+    fn on_windows_no_folder_is_trusted_unless_a_variable_names_it() {
+        let windows = SystemPaths::of("windows");
+        assert!(roots_in(&windows, &BTreeMap::new()).is_empty());
+        let folder = tempfile::tempdir().unwrap();
+        let pem = rcgen::generate_simple_self_signed(["ca.test".to_owned()]).unwrap().cert.pem();
+        std::fs::write(folder.path().join("ca.pem"), pem).unwrap();
+        assert_eq!(roots_in(&windows, &[("SSL_CERT_DIR".into(), folder.path().into())].into()).len(), 1);
     }
 
     #[test]
