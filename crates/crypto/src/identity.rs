@@ -12,9 +12,10 @@ use dryoc::classic::crypto_box::{
     crypto_box_beforenm, crypto_box_detached_afternm_inplace, crypto_box_open_easy_afternm,
 };
 use dryoc::classic::crypto_sign_ed25519::{crypto_sign_ed25519_pk_to_curve25519, crypto_sign_ed25519_sk_to_curve25519};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use sha2::{Digest, Sha256};
 
-use super::ed25519::{PUBLIC_KEY_BYTES, SeedRejected, SigningKey};
+use super::ed25519::{PUBLIC_KEY_BYTES, PublicKey, SIGNATURE_BYTES, SeedRejected, SigningKey};
 
 /// The beginning of a saved secret, by which it differs from an id.
 pub const SECRET_PREFIX: &str = "waystation-secret-";
@@ -30,6 +31,11 @@ pub const TAG_BYTES: usize = 16;
 
 /// The most shared keys that an identity remembers. Agreeing on one takes far longer than decrypting a message.
 const MAX_SHARED_KEYS: usize = 4096;
+
+/// The bytes that are signed before the hash of an application's challenge. The result cannot pass for a proof at a
+/// relay. With 65 bytes it is longer than a mailbox's nonce and time. The first byte is not UTF-8, whereas the other
+/// proofs of mailboxes, vaults and libp2p begin with text, or with the length of a text that would not fit.
+const CHALLENGE_CONTEXT: &[u8] = b"\xffwaystation application challenge";
 
 /// The id of a client and of its mailbox, which is its public key. It is written as 64 hex digits in lower case.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -70,11 +76,23 @@ impl ClientId {
         bs58::encode([PEER_ID_PREFIX, &self.0].concat()).into_string()
     }
 
+    /// Returns whether this id's [`Identity::sign_challenge`] has made the signature for this challenge.
+    #[must_use]
+    pub fn verify_challenge(self, challenge: &[u8], signature: &[u8]) -> bool {
+        // Anybody can sign for a point of small order, which the conversion refuses.
+        let is_valid = |signature| PublicKey(self.0).verify(&signed_challenge(challenge), signature);
+        self.to_x25519().is_ok() && signature.try_into().is_ok_and(is_valid)
+    }
+
     fn to_x25519(self) -> Result<[u8; 32], KeyError> {
         let mut converted = [0; 32];
         crypto_sign_ed25519_pk_to_curve25519(&mut converted, &self.0).map_err(|_| KeyError::NotOnCurve)?;
         Ok(converted)
     }
+}
+
+fn signed_challenge(challenge: &[u8]) -> Vec<u8> {
+    [CHALLENGE_CONTEXT, &Sha256::digest(challenge)].concat()
 }
 
 /// What a libp2p peer id has in front of an Ed25519 key: the headers of an identity multihash and of a protobuf.
@@ -100,6 +118,19 @@ impl FromStr for ClientId {
 impl fmt::Display for ClientId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&hex::encode(self.0))
+    }
+}
+
+/// Writes the id as text.
+impl Serialize for ClientId {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for ClientId {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer)?.parse().map_err(de::Error::custom)
     }
 }
 
@@ -161,6 +192,16 @@ impl Identity {
     #[must_use]
     pub fn id(&self) -> ClientId {
         ClientId(self.signing.public_key().0)
+    }
+
+    /// Proves to your own server that you have this key, for example to get a token. Whoever chooses the challenge
+    /// gains nothing that a relay would accept. Put the server's name into it, so that no other server accepts it.
+    ///
+    /// The server calls [`ClientId::verify_challenge`]. In another language, it checks an Ed25519 signature of the byte
+    /// 0xFF, the text `waystation application challenge`, and the challenge's SHA-256.
+    #[must_use]
+    pub fn sign_challenge(&self, challenge: &[u8]) -> [u8; SIGNATURE_BYTES] {
+        self.signing.sign(&signed_challenge(challenge))
     }
 
     /// Returns the key that signs handshakes.
@@ -248,6 +289,27 @@ mod tests {
         for damaged in [&secret[..60], &secret[..secret.len() - 1], &secret.replacen("07", "08", 1), &secret.repeat(2)]
         {
             assert_eq!(Identity::import_secret(damaged).unwrap_err(), KeyError::SecretChecksum);
+        }
+    }
+
+    #[test]
+    fn a_signed_challenge_is_valid_only_as_that_challenge_of_that_key() {
+        let [identity, other] = [7, 8].map(|seed| Identity::from_seed([seed; 32]).unwrap());
+        let signature = identity.sign_challenge(b"example.org 1");
+        assert!(identity.id().verify_challenge(b"example.org 1", &signature));
+        assert!(!identity.id().verify_challenge(b"example.org 2", &signature));
+        assert!(!identity.id().verify_challenge(b"example.org 1", &signature[1..]));
+        assert!(!other.id().verify_challenge(b"example.org 1", &signature));
+    }
+
+    #[test]
+    fn no_challenge_makes_the_bytes_of_a_relays_proof() {
+        let identity = Identity::from_seed([7; 32]).unwrap();
+        for length in 0..100 {
+            let challenge = vec![b'a'; length];
+            let signed = [&[0xff][..], b"waystation application challenge", &Sha256::digest(&challenge)].concat();
+            assert!(identity.signing.public_key().verify(&signed, &identity.sign_challenge(&challenge)));
+            assert_eq!(signed.len(), 65);
         }
     }
 

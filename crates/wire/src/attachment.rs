@@ -6,10 +6,13 @@
 
 use std::fmt;
 use std::ops::RangeInclusive;
+use std::str::FromStr;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::{Buf, BufMut, Bytes};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
+use crate::blob::IdError;
 use waystation_crypto::ed25519::{PUBLIC_KEY_BYTES, PublicKey, SIGNATURE_BYTES, SeedRejected, SigningKey};
 use waystation_crypto::identity::{BoxKey, KEY_BYTES, NONCE_BYTES, TAG_BYTES};
 
@@ -41,6 +44,27 @@ pub struct AttachmentId(pub [u8; PUBLIC_KEY_BYTES]);
 impl fmt::Display for AttachmentId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&hex::encode(self.0))
+    }
+}
+
+impl FromStr for AttachmentId {
+    type Err = IdError;
+
+    fn from_str(text: &str) -> Result<Self, IdError> {
+        hex::FromHex::from_hex(text).map(Self).map_err(|_| IdError::Attachment)
+    }
+}
+
+/// Writes the id as text.
+impl Serialize for AttachmentId {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for AttachmentId {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer)?.parse().map_err(de::Error::custom)
     }
 }
 

@@ -7,9 +7,12 @@
 //! them from changing it for each other.
 
 use std::fmt;
+use std::str::FromStr;
+use std::time::UNIX_EPOCH;
 
 use aws_lc_rs::digest::{Digest, SHA256, digest};
 use bytes::{Buf, Bytes};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::attachment::Pointer;
 use waystation_crypto::ed25519::PUBLIC_KEY_BYTES;
@@ -39,7 +42,7 @@ pub const SHARED_OVERHEAD_BYTES: usize = PREFIX_BYTES + TAG_BYTES;
 const BODY_NONCE: [u8; NONCE_BYTES] = [0; NONCE_BYTES];
 
 /// JavaScript counts exactly only below this number.
-const SEQUENCE_LIMIT: u64 = 1 << 53;
+pub const SEQUENCE_LIMIT: u64 = 1 << 53;
 
 /// The id of a message, which is unique for its sender.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -60,6 +63,25 @@ impl MessageId {
         stream[12..].fill(0);
         Self { stream, sequence: now.0.saturating_mul(1000) }
     }
+
+    /// Returns a new id, which you can save with a message before you send it.
+    #[must_use]
+    pub fn generate() -> Self {
+        Self::first(Millis(0).plus(UNIX_EPOCH.elapsed().unwrap_or_default()))
+    }
+
+    /// Returns the id of the next message to the same recipient, who can then tell if this one is missing.
+    #[must_use]
+    pub fn successor(self) -> Self {
+        Self { sequence: self.sequence.saturating_add(1), ..self }
+    }
+
+    /// Returns the least number of earlier messages in the stream, if the stream says where it has begun.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn earlier(self) -> Option<u64> {
+        self.stream.ends_with(&[0; 4]).then_some(self.sequence % 1000)
+    }
 }
 
 /// Writes the id as the JavaScript library does.
@@ -69,11 +91,49 @@ impl fmt::Display for MessageId {
     }
 }
 
-/// The meaning of a message's data. Other kinds, such as the receipts of the JavaScript library, are unreadable here.
+/// Why a text is no id.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum IdError {
+    /// It is no id of a message.
+    #[error("the id of a message is 32 hex digits, a hyphen and a number below 2^53")]
+    Message,
+    /// It is no id of an attachment.
+    #[error("the id of an attachment is 64 hex digits")]
+    Attachment,
+}
+
+impl FromStr for MessageId {
+    type Err = IdError;
+
+    fn from_str(text: &str) -> Result<Self, IdError> {
+        let (stream, sequence) = text.split_once('-').ok_or(IdError::Message)?;
+        let stream = hex::FromHex::from_hex(stream).map_err(|_| IdError::Message)?;
+        let sequence = sequence.parse().ok().filter(|sequence| *sequence < SEQUENCE_LIMIT).ok_or(IdError::Message)?;
+        Ok(Self { stream, sequence })
+    }
+}
+
+/// Writes the id as text.
+impl Serialize for MessageId {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for MessageId {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer)?.parse().map_err(de::Error::custom)
+    }
+}
+
+/// The meaning of a message's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// The data is the application's.
     Message = 0,
+    /// The data lists the ids of messages that their recipient has handled.
+    Receipt = 1,
     /// The data is a [`Pointer`] to an attachment. Such a message is always one chunk, in format 2.
     Pointer = 2,
 }
@@ -182,9 +242,12 @@ impl Sealer {
 /// Why a blob holds no chunk for this recipient.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Unreadable {
-    /// The version or the kind is unknown, the blob is too short, or its pointer is invalid.
-    #[error("it is not a message in a format that this version knows")]
+    /// The blob is in no format of Waystation's clients, or its pointer is invalid.
+    #[error("it is not a message of a Waystation client")]
     Format,
+    /// The box opens, but the version or the kind is unknown. A later release may read the blob, so keep it.
+    #[error("it is in a later format than this version knows")]
+    LaterFormat,
     /// The box or the body does not open, or the box names another sender or recipient.
     #[error("it was not encrypted for this key, or has been altered")]
     Authentication,
@@ -201,17 +264,19 @@ pub fn open(recipient: &Identity, blob: &[u8]) -> Result<(ClientId, Chunk), Unre
     let (version, (envelope, body)) = match blob.first() {
         Some(1) if blob.len() >= OVERHEAD_BYTES => (1, blob.split_at(blob.len())),
         Some(2) if blob.len() >= SHARED_OVERHEAD_BYTES => (2, blob.split_at(PREFIX_BYTES)),
+        Some(2..) if has_known_box(recipient, blob) => return Err(Unreadable::LaterFormat),
         _ => return Err(Unreadable::Format),
     };
     // The lengths above guarantee that the envelope and the plaintext have all the fields that are taken from them.
-    let mut envelope = &envelope[1..];
-    let (from, nonce) = (ClientId(take(&mut envelope)), take(&mut envelope));
-    let opened = recipient.shared_key(from).ok().and_then(|key| key.open(&nonce, envelope));
-    let mut plaintext = Bytes::from(opened.ok_or(Unreadable::Authentication)?);
+    let Some((from, mut plaintext)) = open_box(recipient, envelope) else {
+        let is_later = version == 2 && open_box(recipient, blob).is_some();
+        return Err(if is_later { Unreadable::LaterFormat } else { Unreadable::Authentication });
+    };
     let kind = match (version == 2).then(|| plaintext.get_u8()) {
         None | Some(0) => Kind::Message,
+        Some(1) => Kind::Receipt,
         Some(2) => Kind::Pointer,
-        Some(_) => return Err(Unreadable::Format),
+        Some(_) => return Err(Unreadable::LaterFormat),
     };
     // Both directions have the same key, so without this check a blob could be reflected to its sender.
     if [take(&mut plaintext), take(&mut plaintext)] != [from.0, recipient.id().0] {
@@ -227,6 +292,19 @@ pub fn open(recipient: &Identity, blob: &[u8]) -> Result<(ClientId, Chunk), Unre
         return Err(Unreadable::Format);
     }
     Ok((from, Chunk { kind, id, total, offset, data }))
+}
+
+/// Returns the sender and the plaintext of an envelope that ends with its box.
+fn open_box(recipient: &Identity, envelope: &[u8]) -> Option<(ClientId, Bytes)> {
+    let (from, rest) = envelope.get(1..)?.split_first_chunk()?;
+    let (nonce, sealed) = rest.split_first_chunk()?;
+    let from = ClientId(*from);
+    Some((from, recipient.shared_key(from).ok()?.open(nonce, sealed)?.into()))
+}
+
+/// Whether the blob has a box that opens at the size of format 1 or 2, which every later format keeps.
+fn has_known_box(recipient: &Identity, blob: &[u8]) -> bool {
+    blob.get(..PREFIX_BYTES).into_iter().chain([blob]).any(|envelope| open_box(recipient, envelope).is_some())
 }
 
 fn open_body(mut key_and_hash: Bytes, body: &[u8]) -> Option<Bytes> {
@@ -271,6 +349,32 @@ mod tests {
                 altered[at] ^= 3;
                 assert!(open(&bob, &altered).is_err() && open(&bob, &blob[..at]).is_err(), "byte {at}");
             }
+        }
+    }
+
+    #[test]
+    fn a_later_format_is_one_whose_box_opens() {
+        let bob = identity(2);
+        let sealer = Sealer::new(&identity(1), bob.id()).unwrap();
+        let mut later = in_both_formats(&sealer, &chunk()).to_vec();
+        later.iter_mut().for_each(|blob| blob[0] = 3);
+        let unknown_kind = sealer.envelope(2, &[&[3], &sealer.header(&chunk()), &[0; 64]]);
+        later.push([unknown_kind, vec![0; TAG_BYTES]].concat());
+        for mut blob in later {
+            assert_eq!(open(&bob, &blob), Err(Unreadable::LaterFormat));
+            blob[ENVELOPE_BYTES] ^= 1;
+            assert!(open(&bob, &blob).is_err_and(|cause| cause != Unreadable::LaterFormat));
+        }
+    }
+
+    #[test]
+    fn ids_parse_as_they_print_and_are_text_for_serde() {
+        let ids = (identity(1).id(), MessageId::generate(), crate::attachment::AttachmentId([7; 32]));
+        let json = format!(r#"["{}","{}","{}"]"#, ids.0, ids.1, ids.2);
+        assert_eq!(serde_json::to_string(&ids).unwrap(), json);
+        assert_eq!(ids, serde_json::from_str(&json).unwrap());
+        for wrong in [String::new(), "07-1".to_owned(), format!("{}-{SEQUENCE_LIMIT}", "07".repeat(16))] {
+            assert_eq!(wrong.parse::<MessageId>(), Err(IdError::Message));
         }
     }
 

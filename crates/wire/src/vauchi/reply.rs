@@ -17,6 +17,10 @@ use waystation_domain::text::excerpt;
 /// The longest wait that a refusal can ask for.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
 
+/// The longest JSON of a frame. To find its type, serde copies it into a tree that can be 40 times as large. The
+/// longest that a relay sends is the list of refused senders.
+const MAX_JSON_BYTES: usize = 512 << 10;
+
 /// A message from the relay.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reply {
@@ -80,6 +84,8 @@ pub struct Terms {
     pub sender_bytes: Option<usize>,
     /// The time without traffic after which the relay closes the connection.
     pub idle_timeout_ms: Option<u64>,
+    /// The longest time for which the relay keeps a blob.
+    pub blob_ttl_secs: Option<u64>,
 }
 
 impl Terms {
@@ -159,9 +165,12 @@ impl Reply {
     /// Reads a frame. The contents of a delivery are not copied.
     ///
     /// # Errors
-    /// [`DecodeError`] if the frame has no envelope, or a message of a known type lacks a member.
+    /// [`DecodeError`] if the frame has no envelope, its JSON is too long, or a message of a known type lacks a member.
     pub fn decode(frame: &Bytes) -> Result<Self, DecodeError> {
         let (json, contents) = split_raw(frame)?;
+        if json.len() > MAX_JSON_BYTES {
+            return Err(DecodeError::Malformed);
+        }
         let Envelope { message_id, payload } = serde_json::from_slice(json).map_err(|_| DecodeError::Malformed)?;
         let delivery = |offset, total| {
             let blob = message_id.parse().map_err(|_| DecodeError::Malformed)?;
@@ -224,6 +233,13 @@ mod tests {
         let refusal = Some(Refusal { reason: r"\u{1b}[2J".into(), retry_after: Some(MAX_RETRY_AFTER) });
         let reply = decode(&format!(r#"{{"type":"Acknowledgment","message_id":"a",{failed}}}"#));
         assert_eq!(reply, Ok(Reply::Answer { message_id: "a".into(), refusal }));
+    }
+
+    #[test]
+    fn long_json_is_refused_before_it_is_parsed() {
+        let list = |bytes| decode(&format!(r#"{{"type":"Later","items":[{}0]}}"#, "0,".repeat(bytes / 2)));
+        assert_eq!(list(MAX_JSON_BYTES / 2), Ok(Reply::Other));
+        assert_eq!(list(MAX_JSON_BYTES), Err(DecodeError::Malformed));
     }
 
     #[test]
