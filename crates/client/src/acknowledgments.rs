@@ -17,6 +17,12 @@ use waystation_wire::vauchi::payload::{Acknowledgment, ClientPayload, Ping, Stat
 /// delivered again.
 const MAX_UNCONFIRMED: usize = 100_000;
 
+/// The most acknowledgments that wait for a relay that does not read. The blobs of further ones are delivered again.
+const MAX_UNSENT: usize = 1_000_000;
+
+/// No acknowledgment is queued behind this many frames, because a frame takes far more memory than an id.
+const MAX_QUEUED_FRAMES: usize = 4096;
+
 /// While blobs keep coming, their acknowledgments share one write in this time.
 const WRITE_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -39,7 +45,12 @@ impl Acknowledgments {
     /// Adds blobs, which the next call of [`Acknowledgments::send`] acknowledges.
     pub(super) fn add(&mut self, blobs: impl IntoIterator<Item = BlobId>) {
         self.forget(self.sent.saturating_sub(MAX_UNCONFIRMED));
-        self.blobs.extend(blobs);
+        let room = MAX_UNSENT.saturating_sub(self.blobs.len() - self.sent);
+        self.blobs.extend(blobs.into_iter().take(room));
+    }
+
+    pub(super) fn are_confirmed(&self) -> bool {
+        self.blobs.is_empty()
     }
 
     pub(super) fn has_unsent(&self) -> bool {
@@ -56,12 +67,13 @@ impl Acknowledgments {
         if self.has_unsent() {
             self.sent_at = Some(Instant::now());
         }
-        for blob in self.blobs.range(self.sent..) {
+        let end = self.blobs.len().min(self.sent + MAX_QUEUED_FRAMES.saturating_sub(session.queued()));
+        for blob in self.blobs.range(self.sent..end) {
             let acknowledgment =
                 Acknowledgment { message_id: blob.to_string().into(), status: Status::ReceivedByRecipient };
             session.send("ack", ClientPayload::Acknowledgment(acknowledgment))?;
         }
-        self.sent = self.blobs.len();
+        self.sent = end;
         if self.sent > 0 && self.confirming.is_none() {
             self.confirming = Some(self.sent);
             session.send(CONFIRMATION_ID, ClientPayload::Ping(Ping {}))?;

@@ -18,6 +18,9 @@ const MAX_INCOMPLETE_BYTES: usize = 256_000_000;
 /// Each chunk counts this much beyond its data against that limit, which also bounds the number of chunks.
 const ENTRY_BYTES: usize = 1024;
 
+/// The most messages that are remembered for having lost a chunk. Beyond that, any message may be one of them.
+const MAX_DROPPED: usize = 65_536;
+
 /// Number of handled messages that are remembered. The relay's own tombstones cover older duplicates.
 const MAX_HANDLED: usize = 100_000;
 
@@ -97,7 +100,9 @@ impl Assembler {
         let Chunk { id, total, offset, data, .. } = chunk;
         let cost = data.len() + ENTRY_BYTES;
         if self.counted_bytes + cost > MAX_INCOMPLETE_BYTES {
-            self.dropped.insert(key);
+            if self.dropped.len() < MAX_DROPPED {
+                self.dropped.insert(key);
+            }
             return Added::NoRoom;
         }
         let assembly = self.assemblies.entry(key).or_default();
@@ -110,7 +115,7 @@ impl Assembler {
             return Added::Incomplete(Incomplete { from, received: assembly.start.len(), total });
         }
         let Assembly { start, blobs, .. } = self.remove(&key);
-        Added::Complete(Message { from, id, data: start.into(), attachment: None, blobs })
+        Added::Complete(Message::new(from, id, start.into(), blobs))
     }
 
     /// Whether the message of a chunk is being assembled, or has been handled.
@@ -149,7 +154,8 @@ impl Assembler {
     pub(super) fn clear(&mut self) -> Vec<BlobId> {
         let dropped = std::mem::take(&mut self.dropped);
         self.counted_bytes = 0;
-        self.assemblies.drain().filter(|(key, _)| !dropped.contains(key)).flat_map(|(_, it)| it.blobs).collect()
+        let lacks_no_room = |key: &Key| dropped.len() < MAX_DROPPED && !dropped.contains(key);
+        self.assemblies.drain().filter(|(key, _)| lacks_no_room(key)).flat_map(|(_, it)| it.blobs).collect()
     }
 
     fn remove(&mut self, key: &Key) -> Assembly {

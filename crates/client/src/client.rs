@@ -32,7 +32,8 @@ impl Client {
     /// Returns a client that has not connected yet.
     ///
     /// # Panics
-    /// Outside a runtime of Tokio, on which it starts its tasks.
+    /// Outside a runtime of Tokio, on which it starts its tasks. Once that runtime has shut down, calls fail with
+    /// [`Error::RuntimeEnded`].
     #[must_use]
     pub fn new(identity: Identity, options: Options) -> Self {
         let dialer = Dialer::new(identity, options);
@@ -124,7 +125,7 @@ impl Client {
     /// Like [`Client::inbox`], for some senders. The messages of others stay at the relay.
     #[must_use]
     pub fn inbox_for(&self, senders: Wanted) -> Inbox {
-        Inbox::new(self.dialer.clone(), self.transfers.clone(), senders)
+        Inbox::new(self.dialer.clone(), self.transfers.clone(), self.outbox.clone(), senders)
     }
 
     /// Returns the download of a message's attachment, if it has one. Acknowledge the message only when you have saved

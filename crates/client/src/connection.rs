@@ -63,7 +63,7 @@ impl MailboxClient {
     /// Receives the next frame from the relay. Cancel-safe: dropping the future loses no frame.
     pub async fn next(&mut self) -> Result<Bytes, ClientError> {
         loop {
-            if let Received::Frame(frame) = self.receive().await? {
+            if let Received::Frame(frame) = poll_fn(|context| self.poll_receive(context)).await? {
                 return Ok(frame);
             }
         }
@@ -99,19 +99,22 @@ impl MailboxClient {
         self.queue.push_back(message);
     }
 
+    pub(super) fn queued(&self) -> usize {
+        self.queue.len()
+    }
+
     /// Writes as much of the queue as the socket takes without a wait.
     pub(super) fn write_now(&mut self) -> Result<(), ClientError> {
         poll_fn(|context| self.poll_write(context)).now_or_never().unwrap_or(Ok(()))
     }
 
-    /// Writes the queue while it waits for a frame or a pong. Cancel-safe: dropping the future loses neither.
-    pub(super) async fn receive(&mut self) -> Result<Received, ClientError> {
-        poll_fn(|context| match (self.poll_write(context), self.poll_read(context)) {
+    /// Writes the queue while it waits for a frame or a pong.
+    pub(super) fn poll_receive(&mut self, context: &mut Context<'_>) -> Poll<Result<Received, ClientError>> {
+        match (self.poll_write(context), self.poll_read(context)) {
             // A message that has already arrived goes before an error of the write, because it may give the cause.
             (Poll::Ready(Err(error)), Poll::Pending) => Poll::Ready(Err(error)),
             (_, read) => read,
-        })
-        .await
+        }
     }
 
     async fn start_noise(&mut self, key: &[u8; KEY_BYTES]) -> Result<Transport, ClientError> {

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use http::StatusCode;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_tungstenite::tungstenite;
 use tokio_util::task::AbortOnDropHandle;
@@ -56,6 +57,7 @@ struct Common {
     best: AtomicUsize,
     has_connected: AtomicBool,
     line_busy_at: BusyAt,
+    doubts: Arc<Notify>,
 }
 
 /// Opens one session after another. Each connection of a client has its own clone.
@@ -84,7 +86,14 @@ impl Dialer {
         Self {
             identity,
             socket: ConnectOptions::BULK,
-            common: Common { tokens, best: 0.into(), has_connected: false.into(), line_busy_at }.into(),
+            common: Common {
+                tokens,
+                best: 0.into(),
+                has_connected: false.into(),
+                line_busy_at,
+                doubts: Arc::default(),
+            }
+            .into(),
             current: 0,
             backoff: Backoff::new(FIRST_BACKOFF, LONGEST_BACKOFF),
             failing_since: None,
@@ -163,6 +172,7 @@ impl Dialer {
     /// Records that the current session has failed, so that the next one goes to the next node.
     pub(super) fn lost(&mut self, error: &ClientError) -> Result<(), Error> {
         let node = self.move_on(error);
+        self.options.observer.disconnected(&self.options.urls[node].relay.to_string());
         if self.is_out_of_time() {
             return Err(self.give_up([(node, error)].into_iter()));
         }
@@ -183,7 +193,7 @@ impl Dialer {
         if let Some((status, until)) = self.busy[self.current].filter(|(_, until)| *until > Instant::now()) {
             return Err(ClientError::Busy { status, retry_after: until - Instant::now() });
         }
-        let Common { tokens, best, has_connected, line_busy_at } = &*self.common;
+        let Common { tokens, best, has_connected, line_busy_at, doubts } = &*self.common;
         let token = match tokens {
             Some(tokens) => Some(tokens.current().await.map_err(ClientError::Token)?),
             None => None,
@@ -199,6 +209,7 @@ impl Dialer {
             self.busy[self.current] = Some((status, Instant::now() + retry_after));
         }
         let mut session = session?;
+        session.share_doubts(doubts.clone());
         best.store(self.current, Ordering::Relaxed);
         has_connected.store(true, Ordering::Relaxed);
         self.options.observer.connected(&url.relay.to_string());

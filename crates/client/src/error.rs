@@ -15,7 +15,8 @@ use waystation_wire::vauchi::reply;
 /// The longest wait that a `Retry-After` can ask for, in seconds.
 const MAX_RETRY_AFTER_SECS: u64 = 300;
 
-/// Why a call has failed. No error but [`Error::Closed`] ends a client: the next call tries again.
+/// Why a call has failed. Only [`Error::Closed`] and [`Error::RuntimeEnded`] end a client. After any other error, the
+/// next call tries again.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -42,7 +43,7 @@ pub enum Error {
     /// The relay has refused the message or the request.
     #[error("{0}")]
     Refused(Refusal),
-    /// The message or file exceeds a limit, so it was not sent.
+    /// The size or the lifetime of a message or file exceeds a limit, so it was not sent.
     #[error("{0}")]
     TooLarge(String),
     /// The relay can be reached, but one connection after another has failed.
@@ -75,6 +76,9 @@ pub enum Error {
     /// The client has been closed.
     #[error("the client is closed")]
     Closed,
+    /// The client's tasks have ended together with the runtime of Tokio on which it was made. Nothing was sent.
+    #[error("the Tokio runtime on which the client was made has shut down; make a new client on the current runtime")]
+    RuntimeEnded,
 }
 
 impl Error {
@@ -107,8 +111,8 @@ impl Error {
             || matches!(self.reason(), Some(Reason::Unavailable | Reason::RateLimited))
     }
 
-    /// Whether a message has failed without a clear answer from the relay, which may therefore have stored it. If you
-    /// send it again, it gets a new id, so put an id of your own into messages that must not count twice.
+    /// Whether a message has failed without a clear answer from the relay, which may therefore have stored it. To
+    /// send it again without its counting twice, give it the same [id](crate::Outgoing::id) both times.
     #[must_use]
     pub fn may_have_arrived(&self) -> bool {
         match self {

@@ -18,10 +18,10 @@
 // | `url`, `mailbox_url` | the address of a relay, and that address with a Noise key |
 // | `socket`, `arrivals` | opens a WebSocket, with TLS if necessary; notes when bytes have last arrived |
 // | `connection` | writes and reads the frames of the mailbox protocol |
-// | `session` | proves that the client has its key, and notices when a node stops answering |
+// | `session`, `heartbeat` | proves that the client has its key; notices when a node stops answering |
 // | `tokens` | asks the application for tokens, and renews them |
 // | `dialer` | picks a node, and decides when to try again and when to give up |
-// | `outbox`, `source` | sends messages, and reads their contents |
+// | `outbox`, `source`, `expiry` | sends messages; reads their contents; the end of a lifetime |
 // | `inbox`, `message`, `assembly`, `parts` | receive messages, which consist of blobs, which may arrive in parts |
 // | `order` | holds a message back while an earlier one of its sender may still come |
 // | `acknowledgments` | asks the relay to delete handled blobs, again after a reconnect if necessary |
@@ -43,7 +43,9 @@ mod disk;
 mod download;
 #[doc(hidden)]
 pub mod error;
+mod expiry;
 mod files;
+mod heartbeat;
 mod inbox;
 #[doc(hidden)]
 pub mod mailbox_url;
@@ -82,7 +84,7 @@ pub use waystation_crypto::identity::{ClientId, Identity, KeyError};
 #[doc(inline)]
 pub use waystation_wire::attachment::{AttachmentId, Pointer};
 #[doc(inline)]
-pub use waystation_wire::blob::MessageId;
+pub use waystation_wire::blob::{IdError, MessageId};
 
 /// Finer control than most applications need. The commands `send` and `receive` use all of it.
 pub mod advanced {

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 
+use super::inbox::Ticket;
 use waystation_crypto::identity::ClientId;
 use waystation_domain::mailbox::BlobId;
 use waystation_wire::attachment::Pointer;
@@ -22,17 +23,36 @@ pub struct Message {
     pub data: Bytes,
     /// The attached file, which [`Client::download`](crate::Client::download) fetches.
     pub attachment: Option<Arc<Pointer>>,
+    /// The number of messages that the sender has sent directly before this one, and that have not arrived. They may
+    /// have expired or been given up, or wait at a node that is down, and then come later.
+    ///
+    /// The count covers one run of the sender's client, and no attachments. While a node is down, it can include
+    /// messages that an earlier inbox has handled.
+    pub missing: u64,
     /// The blobs that the message came in, including duplicates.
     pub(super) blobs: BTreeSet<BlobId>,
+    pub(super) ticket: Ticket,
 }
 
 impl Message {
+    pub(super) fn new(from: ClientId, id: MessageId, data: Bytes, blobs: BTreeSet<BlobId>) -> Self {
+        Self { from, id, data, attachment: None, missing: 0, blobs, ticket: Ticket::default() }
+    }
+
+    /// Has the relay delete the message, together with its attachment. Any task or thread may call this.
+    ///
+    /// It does not wait. Before the program ends, call [`Inbox::close`](crate::Inbox::close), or the last messages come
+    /// again. So does a message that is acknowledged only after that.
+    pub fn acknowledge(&self) {
+        self.ticket.hand_in(self);
+    }
+
     /// Returns the message that consists of one chunk, or that ends with it if the caller has saved the others.
     #[must_use]
     pub fn from_chunk(blob: BlobId, from: ClientId, Chunk { kind, id, data, .. }: Chunk) -> Self {
         let attachment = (kind == Kind::Pointer).then(|| Pointer::decode(&data)).flatten().map(Arc::new);
         let data = attachment.as_ref().map_or(data, |pointer| pointer.caption.clone());
-        Self { from, id, data, attachment, blobs: [blob].into() }
+        Self { attachment, ..Self::new(from, id, data, [blob].into()) }
     }
 
     /// Returns the time at which the relay stored the last chunk, by the relay's clock.

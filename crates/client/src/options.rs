@@ -8,10 +8,13 @@ use futures::{FutureExt, TryFutureExt};
 
 use super::error::Error;
 use super::mailbox_url::MailboxUrl;
-use super::observer::Observer;
+use super::message::Message;
+use super::observer::{Observer, Traced};
 use super::tokens::TokenSource;
 use waystation_domain::text::shown_url;
 use waystation_outbound::{Outbound, Proxy, add_pem_roots, public_roots};
+
+type ReceiptRule = Arc<dyn Fn(&Message) -> bool + Send + Sync>;
 
 /// The settings of a [`Client`](crate::Client).
 #[derive(Clone)]
@@ -28,6 +31,7 @@ pub struct Options {
     pub(super) retries_at_start: bool,
     pub(super) waits_for_room: bool,
     pub(super) stops_at_failure: bool,
+    pub(super) allows_receipt: Option<ReceiptRule>,
     pub(super) observer: Arc<dyn Observer>,
 }
 
@@ -57,7 +61,8 @@ impl Options {
             retries_at_start: false,
             waits_for_room: false,
             stops_at_failure: false,
-            observer: Arc::new(|_: &str| {}),
+            allows_receipt: None,
+            observer: Arc::new(Traced(Arc::new(|_: &str| {}))),
         })
     }
 
@@ -121,9 +126,15 @@ impl Options {
         Self { stops_at_failure: stops, ..self }
     }
 
+    /// Sends a receipt for each acknowledged message whose sender has asked for one, if `allows` agrees. By default
+    /// the client sends none, so that no sender learns when you fetch your mail. The function must not block.
+    pub fn allow_receipts(self, allows: impl Fn(&Message) -> bool + Send + Sync + 'static) -> Self {
+        Self { allows_receipt: Some(Arc::new(allows)), ..self }
+    }
+
     /// Reports progress and warnings to `observer`, such as `Arc::new(|text: &str| eprintln!("{text}"))`.
     pub fn observer(self, observer: Arc<dyn Observer>) -> Self {
-        Self { observer, ..self }
+        Self { observer: Arc::new(Traced(observer)), ..self }
     }
 }
 

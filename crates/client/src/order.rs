@@ -96,7 +96,7 @@ impl Order {
     fn has_gap_before(&self, from: ClientId, id: MessageId) -> bool {
         match self.expected.get(&(from, id.stream)) {
             Some(expected) => id.sequence > *expected,
-            None => id.stream.ends_with(&[0; 4]) && !id.sequence.is_multiple_of(1000),
+            None => id.earlier().is_some_and(|earlier| earlier > 0),
         }
     }
 

@@ -22,16 +22,17 @@ use std::collections::HashSet;
 use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::Instant;
 
 use super::dialer::Dialer;
 use super::error::Error;
+use super::expiry::Expiry;
 use super::message::Message;
 use super::source::Source;
 use task::{Command, Task};
@@ -40,7 +41,7 @@ use waystation_domain::clock::Millis;
 use waystation_domain::digest;
 use waystation_platform::time;
 use waystation_wire::attachment::Pointer;
-use waystation_wire::blob::{MAX_MESSAGE_BYTES, MessageId};
+use waystation_wire::blob::{MAX_MESSAGE_BYTES, MessageId, SEQUENCE_LIMIT};
 
 /// The most recipients of one message, as in the JavaScript library.
 pub const MAX_RECIPIENTS: usize = 1000;
@@ -61,6 +62,8 @@ enum Numbering {
     Fixed(MessageId),
     /// The message is this pointer, which was first tried at this time.
     Pointer(Bytes, Millis),
+    /// The message is a receipt, which has a stream of its own.
+    Receipt,
 }
 
 impl Outgoing {
@@ -87,7 +90,19 @@ impl Outgoing {
         Self { numbering: Numbering::Pointer(data.clone(), finished), ..Self::new(data) }
     }
 
-    /// Gives the message up, here or at the relay, if it is not fetched within this time.
+    pub(super) fn receipt(ids: String) -> Self {
+        Self { numbering: Numbering::Receipt, ..Self::new(ids).quiet() }
+    }
+
+    /// Sends the message under this id, so that the relay and the recipient take a second attempt for a duplicate, even
+    /// after a restart. Get the id from [`MessageId::generate`], and save it with the message. Never use it for other
+    /// contents, which would be dropped as a duplicate too.
+    pub fn id(self, id: MessageId) -> Self {
+        Self { numbering: Numbering::Fixed(id), ..self }
+    }
+
+    /// Gives the message up, here or at the relay, if it is not fetched within this time, which also passes while the
+    /// device sleeps. If the relay keeps no message for so long, the send fails with [`Error::TooLarge`].
     pub fn lifetime(self, lifetime: impl Into<Option<Duration>>) -> Self {
         Self { lifetime: lifetime.into(), ..self }
     }
@@ -116,7 +131,7 @@ impl fmt::Debug for Outgoing {
 pub struct Outcome {
     /// The recipient.
     pub to: ClientId,
-    /// The id under which the recipient gets the message.
+    /// The id under which the recipient gets the message. After a failure, pass it to [`Outgoing::id`] to try again.
     pub id: MessageId,
     /// Whether the relay has stored the whole message.
     pub result: Result<(), Error>,
@@ -145,8 +160,11 @@ impl Future for Sending {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Vec<Outcome>> {
         let outcomes = ready!(Pin::new(&mut self.outcomes).poll(context));
-        self.outbox = None;
-        Poll::Ready(outcomes.unwrap_or_else(|_| unsent(&self.recipients, &Error::Closed)))
+        let is_closed = self.outbox.take().is_none_or(|outbox| outbox.is_closed.load(Ordering::Relaxed));
+        Poll::Ready(outcomes.unwrap_or_else(|_| {
+            let cut_off = || Error::Broken("the client's Tokio runtime has shut down during the send".to_owned());
+            unsent(&self.recipients, &if is_closed { Error::Closed } else { cut_off() })
+        }))
     }
 }
 
@@ -162,7 +180,7 @@ struct Submission {
     number: u64,
     recipients: Arc<[ClientId]>,
     message: Outgoing,
-    expires_at: Option<Instant>,
+    expiry: Option<Expiry>,
     outcomes: oneshot::Sender<Vec<Outcome>>,
 }
 
@@ -171,26 +189,27 @@ struct Submission {
 pub(super) struct Outbox {
     commands: mpsc::UnboundedSender<Command>,
     last_number: Arc<Mutex<u64>>,
+    is_closed: Arc<AtomicBool>,
 }
 
 impl Outbox {
     pub(super) fn new(dialer: Dialer) -> Self {
         let (commands, received) = mpsc::unbounded_channel();
         tokio::spawn(Task::new(dialer).run(received));
-        Self { commands, last_number: Arc::default() }
+        Self { commands, last_number: Arc::default(), is_closed: Arc::default() }
     }
 
     pub(super) fn send(&self, to: &[ClientId], message: Outgoing) -> Sending {
         let (recipients, (outcomes, awaited)) = (distinct(to), oneshot::channel());
-        let expires_at = message.lifetime.and_then(|lifetime| Instant::now().checked_add(lifetime));
+        let expiry = message.lifetime.map(Expiry::after);
         let mut sending = Sending { outbox: None, number: 0, recipients: recipients.clone(), outcomes: awaited };
-        match check_recipients(&recipients).and_then(|()| check_size(&message)) {
+        match check_recipients(&recipients).and_then(|()| check_message(&message)).and_then(|()| self.check_runtime()) {
             Ok(()) => {
                 // The lock makes the task get the messages in the order of their numbers.
                 let mut number = self.last_number.lock();
                 *number += 2;
                 (sending.outbox, sending.number) = (Some(self.clone()), *number);
-                self.tell(Command::Send(Submission { number: *number, recipients, message, expires_at, outcomes }));
+                self.tell(Command::Send(Submission { number: *number, recipients, message, expiry, outcomes }));
             }
             Err(error) => drop(outcomes.send(unsent(&recipients, &error))),
         }
@@ -208,8 +227,15 @@ impl Outbox {
     }
 
     pub(super) async fn close(&self) {
+        self.is_closed.store(true, Ordering::Relaxed);
         self.tell(Command::Close);
         self.commands.closed().await;
+    }
+
+    /// Fails if the task has ended although nobody has closed the client.
+    fn check_runtime(&self) -> Result<(), Error> {
+        let has_ended = self.commands.is_closed() && !self.is_closed.load(Ordering::Relaxed);
+        if has_ended { Err(Error::RuntimeEnded) } else { Ok(()) }
     }
 
     fn tell(&self, command: Command) {
@@ -234,7 +260,10 @@ pub(super) fn check_recipients(recipients: &[ClientId]) -> Result<(), Error> {
     }
 }
 
-fn check_size(message: &Outgoing) -> Result<(), Error> {
+fn check_message(message: &Outgoing) -> Result<(), Error> {
+    if matches!(message.numbering, Numbering::Fixed(id) if id.sequence >= SEQUENCE_LIMIT) {
+        return Err(Error::Invalid("the sequence in the id of a message must be below 2^53".to_owned()));
+    }
     if message.data.size() <= MAX_MESSAGE_BYTES as u64 {
         return Ok(());
     }

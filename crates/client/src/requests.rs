@@ -55,7 +55,7 @@ pub type Answer = (Request, Result<Vec<RefusedSender>, Error>);
 #[derive(Debug, Default)]
 pub(super) struct Requests {
     queue: VecDeque<Request>,
-    is_in_flight: bool,
+    pub(super) is_in_flight: bool,
     /// The end of the wait for the relay's rate limit.
     pub(super) paused_until: Option<Instant>,
     /// The answer that the caller has yet to take.

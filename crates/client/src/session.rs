@@ -1,16 +1,20 @@
 //! A mailbox connection that has proven its key and uses the extensions `answers` and `raw`.
 //!
-//! The session also tells a frozen node from a slow line. It sends the protocol's `Ping` every few seconds, and fails
-//! if not a single byte arrives while that ping is unanswered. An upload goes in fragments with a WebSocket ping after
-//! each, so the bytes that have left produce signs of life too.
+//! The session also tells a frozen node from a slow line. It pings as its [`Heartbeat`] says, and fails if not a single
+//! byte arrives while that ping is unanswered. An upload goes in fragments with a WebSocket ping after each, so the
+//! bytes that have left produce signs of life too.
 
-use std::future::pending;
-use std::num::NonZeroU64;
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::{Instant, sleep_until, timeout};
+use futures::FutureExt;
+use tokio::sync::Notify;
+use tokio::sync::futures::OwnedNotified;
+use tokio::time::{Instant, Sleep, sleep_until, timeout};
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::frame::Frame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
@@ -18,6 +22,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::connection::{MailboxClient, Received, envelope};
 use super::error::ClientError;
+use super::heartbeat::{self, Heartbeat, SILENCE_TIMEOUT};
 use super::mailbox_url::MailboxUrl;
 use super::reasons::Reason;
 use super::socket::{Access, ConnectOptions, OPEN_TIMEOUT, in_time};
@@ -34,12 +39,6 @@ use waystation_wire::vauchi::reply::{Reply, Terms};
 /// The newest feature that the client relies on. Every node has it since 0.6.0, whatever its settings, and
 /// then also has all the others.
 const REQUIRED_FEATURE: &str = "to_keys";
-
-/// Interval between heartbeats, unless the relay's idle timeout needs a shorter one.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
-
-/// The session fails after this long without a sign of life since a heartbeat.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The size of an upload's fragments. With [`SILENCE_TIMEOUT`], this allows for lines down to 18 kbit/s.
 const FRAGMENT_BYTES: usize = 32 * 1024;
@@ -61,16 +60,11 @@ pub(super) struct Session {
     /// The time that a request and its answer took during the handshake, which has two of each.
     pub(super) round_trip: Duration,
     heartbeat: Heartbeat,
+    timer: Pin<Box<Sleep>>,
+    /// The sessions of a client tell each other when a node is silent, so that the idle ones ask their node too.
+    doubts: Option<(Arc<Notify>, Pin<Box<OwnedNotified>>)>,
     /// Waits for the token that follows the one in use, if the connection needs one.
     renewal: Option<(Arc<Tokens>, AbortOnDropHandle<Token>)>,
-}
-
-#[derive(Debug, Clone, Copy)]
-enum Heartbeat {
-    /// The next heartbeat is due at this time.
-    DueAt(Instant),
-    /// A heartbeat is unanswered, and the session fails at this time unless something arrives.
-    UnansweredUntil(Instant),
 }
 
 impl Session {
@@ -83,13 +77,29 @@ impl Session {
         wishes: Handshake<'_>,
     ) -> Result<Self, ClientError> {
         let client = MailboxClient::open(url, socket, access).await.map_err(with_reason)?;
-        let (began, round_trip) = (Instant::now(), Duration::ZERO);
-        let mut session =
-            Self { client, terms: Terms::default(), round_trip, heartbeat: Heartbeat::DueAt(began), renewal: None };
+        let began = Instant::now();
+        let mut session = Self::new(client);
         session.terms = session.shake_hands(identity, wishes).await?;
         session.round_trip = began.elapsed() / 2;
-        session.heartbeat = Heartbeat::DueAt(Instant::now() + session.heartbeat_interval());
+        session.heartbeat = Heartbeat::new(session.terms.idle_timeout_ms, Instant::now());
         Ok(session)
+    }
+
+    fn new(client: MailboxClient) -> Self {
+        let now = Instant::now();
+        Self {
+            client,
+            terms: Terms::default(),
+            round_trip: Duration::ZERO,
+            heartbeat: Heartbeat::new(None, now),
+            timer: Box::pin(sleep_until(now)),
+            doubts: None,
+            renewal: None,
+        }
+    }
+
+    pub(super) fn share_doubts(&mut self, doubts: Arc<Notify>) {
+        self.doubts = Some((doubts.clone(), Box::pin(doubts.notified_owned())));
     }
 
     /// Gives the node another token before the one with this expiry has run out.
@@ -113,7 +123,18 @@ impl Session {
             opcode = OpCode::Data(Data::Continue);
         }
         self.client.enqueue(Message::Frame(Frame::message(rest, opcode, true)));
+        self.heartbeat.sent(Instant::now());
         Ok(())
+    }
+
+    /// Returns the number of WebSocket frames that wait to be written.
+    pub(super) fn queued(&self) -> usize {
+        self.client.queued()
+    }
+
+    /// Says whether the caller waits for an answer, as it does at first. Only then does the session ping quickly.
+    pub(super) fn expect_answer(&mut self, is_expected: bool) {
+        self.heartbeat.expect_answer(is_expected, Instant::now());
     }
 
     /// Writes as much of the queue as the socket takes without a wait.
@@ -123,38 +144,34 @@ impl Session {
 
     /// Waits for the next message, and sends heartbeats meanwhile. Cancel-safe: dropping the future loses no message.
     pub(super) async fn next(&mut self) -> Result<Reply, ClientError> {
+        poll_fn(|context| self.poll_next(context)).await
+    }
+
+    pub(super) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<Reply, ClientError>> {
         loop {
-            if matches!(self.heartbeat, Heartbeat::DueAt(due) if due <= Instant::now()) {
-                self.send(HEARTBEAT_ID, ClientPayload::Ping(Ping {}))?;
-                self.heartbeat = Heartbeat::UnansweredUntil(Instant::now() + SILENCE_TIMEOUT);
-            }
-            let (Heartbeat::DueAt(deadline) | Heartbeat::UnansweredUntil(deadline)) = self.heartbeat;
-            let is_unanswered = matches!(self.heartbeat, Heartbeat::UnansweredUntil(_));
+            self.renew_token(context);
+            self.ping_if_due(context)?;
             // Reading goes before the timer, because the answer may have arrived while the caller was busy.
-            tokio::select! {
-                biased;
-                renewed = renewed(&mut self.renewal) => if let Some((token, tokens)) = renewed {
-                    // The node does not answer. If it refuses the token, it closes the connection.
-                    self.client.enqueue(Message::text(String::from_utf8_lossy(token.header.as_bytes()).into_owned()));
-                    self.renew_before(token.expires_at, tokens);
-                },
-                reply = read(&mut self.client) => {
-                    if matches!(&reply, Ok(Reply::Pong(id)) if id == HEARTBEAT_ID) {
-                        self.heartbeat = Heartbeat::DueAt(Instant::now() + self.heartbeat_interval());
-                    } else if is_unanswered {
-                        self.heartbeat = Heartbeat::UnansweredUntil(Instant::now() + SILENCE_TIMEOUT);
-                    }
-                    return reply;
+            if let Poll::Ready(received) = self.client.poll_receive(context) {
+                let is_pong = matches!(received, Ok(Received::Pong));
+                let reply = decode(received)?;
+                let answers = match &reply {
+                    Reply::Pong(id) if id == HEARTBEAT_ID => Some(heartbeat::Ping::Frame),
+                    _ => is_pong.then_some(heartbeat::Ping::WebSocket),
+                };
+                self.heartbeat.received(answers, Instant::now());
+                return Poll::Ready(Ok(reply));
+            }
+            if self.timer.deadline() != self.heartbeat.wake_at() {
+                self.timer.as_mut().reset(self.heartbeat.wake_at());
+            }
+            ready!(self.timer.poll_unpin(context));
+            if self.heartbeat.is_overdue(Instant::now()) {
+                if !self.heartbeat.extend(self.client.alive_at()) {
+                    return Poll::Ready(Err(ClientError::TimedOut { seconds: SILENCE_TIMEOUT.as_secs() }));
                 }
-                () = sleep_until(deadline) => if is_unanswered {
-                    let until = self.client.alive_at() + SILENCE_TIMEOUT;
-                    if until <= deadline {
-                        return Err(ClientError::TimedOut { seconds: SILENCE_TIMEOUT.as_secs() });
-                    }
-                    // The node needs signs of life as well, and its own pings are queued behind the transfer.
-                    self.client.enqueue(Message::Ping(Bytes::new()));
-                    self.heartbeat = Heartbeat::UnansweredUntil(until);
-                }
+                // The node needs signs of life as well, and its own pings are queued behind the transfer.
+                self.client.enqueue(Message::Ping(Bytes::new()));
             }
         }
     }
@@ -188,29 +205,48 @@ impl Session {
         }
     }
 
-    fn heartbeat_interval(&self) -> Duration {
-        let idle_timeout = Duration::from_millis(self.terms.idle_timeout_ms.unwrap_or(u64::MAX).max(1000));
-        HEARTBEAT_INTERVAL.min(idle_timeout / 3)
+    fn ping_if_due(&mut self, context: &mut Context<'_>) -> Result<(), ClientError> {
+        let now = Instant::now();
+        while let Some((doubts, notified)) = &mut self.doubts
+            && notified.poll_unpin(context).is_ready()
+        {
+            notified.set(doubts.clone().notified_owned());
+            self.heartbeat.hurry(now);
+        }
+        let alive_at = self.client.alive_at();
+        match self.heartbeat.take_ping(alive_at, now) {
+            None => return Ok(()),
+            Some(heartbeat::Ping::Frame) => self.send(HEARTBEAT_ID, ClientPayload::Ping(Ping {}))?,
+            Some(heartbeat::Ping::WebSocket) => self.client.enqueue(Message::Ping(Bytes::new())),
+        }
+        if let Some((doubts, _)) = self.doubts.as_ref().filter(|_| self.heartbeat.is_doubtful(alive_at, now)) {
+            doubts.notify_waiters();
+        }
+        Ok(())
+    }
+
+    /// Queues the new token once there is one. The node does not answer, and closes the connection if it refuses it.
+    fn renew_token(&mut self, context: &mut Context<'_>) {
+        while let Some((_, task)) = &mut self.renewal
+            && let Poll::Ready(token) = task.poll_unpin(context)
+        {
+            let Some(((tokens, _), token)) = self.renewal.take().zip(token.ok()) else { return };
+            tracing::debug!("renewing the token of a connection");
+            self.client.enqueue(Message::text(String::from_utf8_lossy(token.header.as_bytes()).into_owned()));
+            self.renew_before(token.expires_at, tokens);
+        }
     }
 }
 
 async fn read(client: &mut MailboxClient) -> Result<Reply, ClientError> {
-    match client.receive().await.map_err(with_reason)? {
+    decode(poll_fn(|context| client.poll_receive(context)).await)
+}
+
+fn decode(received: Result<Received, ClientError>) -> Result<Reply, ClientError> {
+    match received.map_err(with_reason)? {
         Received::Frame(frame) => Reply::decode(&frame).map_err(|_| ClientError::Protocol),
         Received::Pong => Ok(Reply::Other),
     }
-}
-
-/// Takes the new token once there is one. Cancel-safe.
-async fn renewed(renewal: &mut Option<(Arc<Tokens>, AbortOnDropHandle<Token>)>) -> Option<(Token, Arc<Tokens>)> {
-    let Some((_, task)) = renewal else { return pending().await };
-    let token = task.await.ok();
-    token.zip(renewal.take().map(|(tokens, _)| tokens))
-}
-
-/// Returns the lifetime that a frame needs to expire at this time.
-pub(super) fn ttl_secs(expires_at: Option<Instant>) -> Option<NonZeroU64> {
-    NonZeroU64::new((expires_at? - Instant::now()).as_secs_f64().ceil().max(1.0) as u64)
 }
 
 /// Turns a close frame that carries one of the relay's reasons into the error that explains the reason.
@@ -234,14 +270,9 @@ mod tests {
         let (client, _frozen) = tokio::join!(MailboxClient::open(&url, ConnectOptions::BUSY, &access), accept);
 
         tokio::time::pause();
-        let due = Instant::now() + HEARTBEAT_INTERVAL;
-        let mut session = Session {
-            client: client.unwrap(),
-            terms: Terms::default(),
-            round_trip: Duration::ZERO,
-            heartbeat: Heartbeat::DueAt(due),
-            renewal: None,
-        };
+        tokio::time::advance(Duration::from_secs(1)).await;
+        let mut session = Session::new(client.unwrap());
+        let due = Instant::now();
         assert!(matches!(session.next().await, Err(ClientError::TimedOut { .. })));
         // A clock that is paused between two milliseconds makes each timer one millisecond late.
         assert!((SILENCE_TIMEOUT..=SILENCE_TIMEOUT + Duration::from_millis(2)).contains(&due.elapsed()));

@@ -32,6 +32,10 @@ const OPEN_DELAY: Duration = Duration::from_secs(3);
 /// Frames are collected until they are flushed or exceed this size, so that short ones share a write.
 const WRITE_BYTES: usize = 32 * 1024;
 
+/// The limit of an incoming message, and of the bytes that wait for a relay that does not read, such as the answers to
+/// its pings. The largest blob that a relay stores fits, with its JSON.
+const MAX_BUFFER_BYTES: usize = 17 << 20;
+
 /// Timeout for the relay's half of the closing handshake.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -105,7 +109,11 @@ async fn open_in(
     options: ConnectOptions,
     access: &Access,
 ) -> Result<WebSocket, ClientError> {
-    let config = WebSocketConfig::default().read_buffer_size(options.read_buffer_bytes).write_buffer_size(WRITE_BYTES);
+    let config = WebSocketConfig::default()
+        .read_buffer_size(options.read_buffer_bytes)
+        .write_buffer_size(WRITE_BYTES)
+        .max_write_buffer_size(MAX_BUFFER_BYTES)
+        .max_message_size(Some(MAX_BUFFER_BYTES));
     let mut request = websocket_url.into_client_request()?;
     request.headers_mut().insert(USER_AGENT, HeaderValue::from_static(waystation_outbound::USER_AGENT));
     request.headers_mut().extend(access.authorization.clone().map(|value| (AUTHORIZATION, value)));

@@ -1,6 +1,7 @@
 //! Adds the options of the commands to the texts of the client, which knows nothing of them.
 
-const REWORDINGS: [(&str, &str); 3] = [
+const REWORDINGS: [(&str, &str); 4] = [
+    ("unreadable blob stays at the relay", "unreadable blob stays at the relay until you pass --discard unreadable"),
     ("the relay needs a token (", "the relay needs a token: pass --token-file, or set WAYSTATION_TOKEN ("),
     ("; its certificate authority is not trusted", "; pass its authority's certificate with --ca"),
     (

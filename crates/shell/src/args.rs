@@ -89,7 +89,8 @@ pub struct SendArgs {
     /// with code 1 if your key has no such attachment
     #[arg(long, value_name = "ID", value_parser = attachment_id, conflicts_with_all = SENDING)]
     pub(super) withdraw: Vec<AttachmentId>,
-    /// Have the relay delete the message if it is not fetched within this time, such as 30s, 15m or 7d
+    /// Have the relay delete the message if it is not fetched within this time, such as 30s, 15m or 7d. The command
+    /// fails if the relay keeps no message for so long
     #[arg(long, value_name = "TIME", value_parser = ttl)]
     pub(super) ttl: Option<u64>,
     /// Print one line of JSON for each message and recipient
@@ -120,8 +121,8 @@ pub struct ReceiveArgs {
     #[arg(long)]
     pub(super) json: bool,
     /// Run this shell command for each message, which it gets as standard input, with WAYSTATION_FROM,
-    /// WAYSTATION_MESSAGE_ID and WAYSTATION_TIME set, and for an attachment WAYSTATION_NAME, WAYSTATION_TYPE and
-    /// WAYSTATION_SIZE. The relay deletes the message only if the command exits with 0
+    /// WAYSTATION_MESSAGE_ID, WAYSTATION_MISSING and WAYSTATION_TIME set, and for an attachment WAYSTATION_NAME,
+    /// WAYSTATION_TYPE and WAYSTATION_SIZE. The relay deletes the message only if the command exits with 0
     #[arg(long, value_name = "COMMAND", value_parser = command, conflicts_with_all = ["output", "json"])]
     pub(super) exec: Option<OsString>,
     /// Send the output of each run of the command back to the sender
@@ -151,7 +152,7 @@ pub struct ReceiveArgs {
 /// The kinds of blobs that `receive` can delete without writing them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum Discard {
-    /// Blobs that cannot be decrypted
+    /// All blobs that cannot be read, even those in a later format, and even with --from
     Unreadable,
     /// Files of which chunks are missing when the backlog ends, even if they are still being sent
     Incomplete,
@@ -237,7 +238,7 @@ fn recipient(text: &str) -> Result<ClientId, String> {
 }
 
 fn attachment_id(text: &str) -> Result<AttachmentId, &'static str> {
-    hex::FromHex::from_hex(unquoted(text)).map(AttachmentId).map_err(|_| "give the 64 hex digits of an attachment")
+    unquoted(text).parse().map_err(|_| "give the 64 hex digits of an attachment")
 }
 
 /// An empty command, as from a variable that is not set, would succeed and so delete every message unseen.

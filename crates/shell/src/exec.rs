@@ -160,6 +160,7 @@ async fn run(
         .args(["-c".into(), line])
         .env("WAYSTATION_FROM", message.from.to_string())
         .env("WAYSTATION_MESSAGE_ID", message.id.to_string())
+        .env("WAYSTATION_MISSING", message.missing.to_string())
         .env("WAYSTATION_TIME", rfc3339(message.stored_at()))
         .stdout(if replies { Stdio::piped() } else { Stdio::inherit() })
         .kill_on_drop(true);

@@ -153,6 +153,9 @@ pub(super) fn as_text(data: &[u8]) -> Option<&str> {
 fn as_json(message: &Message, size: u64, path: Option<&Path>) -> Value {
     let (Message { from, id, data, attachment: pointer, .. }, time) = (message, rfc3339(message.stored_at()));
     let mut object = json!({ "id": id.to_string(), "from": from.to_string(), "size": size, "time": time });
+    if message.missing > 0 {
+        object["missing"] = message.missing.into();
+    }
     if let Some(pointer) = pointer {
         object["name"] = safe_name(&pointer.name, 1).into();
         object["type"] = pointer.media_type.as_str().into();

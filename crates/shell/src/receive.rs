@@ -58,8 +58,6 @@ struct Receiver {
     /// The number of messages after which the command exits.
     remaining: u64,
     discard: Vec<Discard>,
-    /// The warning about an unreadable blob is printed once, because any stranger can cause it.
-    has_warned_of_unreadable: bool,
     /// The latest reason why a message was left at the relay that a later run may get.
     left_behind: Option<String>,
     /// Whether an attachment was gone, so that no run will ever write it.
@@ -119,7 +117,6 @@ pub fn receive(arguments: ReceiveArgs, environment: &Environment) -> Result<(), 
             is_ending: false,
             remaining: count.map_or(u64::MAX, u64::from),
             discard,
-            has_warned_of_unreadable: false,
             left_behind: None,
             has_missed_file: false,
         };
@@ -250,9 +247,8 @@ impl Receiver {
                 }
                 if self.discard.contains(&Discard::Unreadable) {
                     self.inbox.delete(blob);
-                } else if !std::mem::replace(&mut self.has_warned_of_unreadable, true) {
-                    let advice = "Such blobs stay at the relay until you pass --discard unreadable";
-                    self.status.warn(&format!("a blob cannot be read: {cause}. {advice}"));
+                } else {
+                    self.inbox.pass_over(blob, cause);
                 }
             }
             Event::NoRoom => self.leave_behind("incomplete files fill the memory, so further ones wait".to_owned()),
@@ -287,6 +283,10 @@ impl Receiver {
 
     /// Counts a message as handled. An attachment is released first, because only its pointer reminds a later run.
     fn acknowledge(&mut self, message: Message) {
+        if message.missing > 0 {
+            let Message { from, id, missing, .. } = message;
+            self.status.warn(&format!("{missing} of the messages that {from} has sent before {id} have not arrived"));
+        }
         match message.attachment {
             Some(_) => self.downloads.add(message, Stage::Release),
             None => self.inbox.acknowledge(&message),

@@ -18,10 +18,11 @@ use super::upload::{Cut, Frame, Upload};
 use super::{Numbering, Outcome, Outgoing, Submission};
 use crate::dialer::Dialer;
 use crate::error::Error;
-use crate::session::ttl_secs;
+use crate::expiry::Expiry;
 use crate::source::Source;
 use waystation_crypto::identity::{ClientId, Identity};
 use waystation_domain::digest;
+use waystation_platform::time;
 use waystation_wire::blob::{Chunk, Kind, MessageId, PREFIX_BYTES, SHARED_OVERHEAD_BYTES, Sealer, SharedBody};
 use waystation_wire::vauchi::multicast;
 use waystation_wire::vauchi::payload::{Chain, ClientPayload, EncryptedUpdate, MulticastUpdate, RoomQuery};
@@ -49,10 +50,10 @@ pub(super) struct Job {
     data: Arc<dyn Source>,
     total: usize,
     is_quiet: bool,
-    /// A reply is not withdrawn, because it may be sent again under the same id.
+    /// A message with a given id is not withdrawn, because it may be sent again under that id.
     may_withdraw: bool,
-    /// The time at which its chunks expire at the relay, and the time at which it is given up.
-    expires_at: Option<Instant>,
+    pub(super) expiry: Option<Expiry>,
+    /// The time at which it is given up, unless the device sleeps meanwhile.
     pub(super) deadline: Option<Instant>,
     stores: Stores,
     /// The number of the connection that the upload has last used.
@@ -73,7 +74,7 @@ pub(super) struct Job {
 impl Job {
     /// Numbers a message, and puts it into the lanes of its recipients.
     pub(super) fn new(submission: Submission, lanes: &mut HashMap<ClientId, Lane>, identity: &Identity) -> Self {
-        let Submission { number, recipients, message, expires_at, outcomes } = submission;
+        let Submission { number, recipients, message, expiry, outcomes } = submission;
         let Outgoing { data, numbering, is_quiet, .. } = message;
         let address = |to: &ClientId| {
             let lane = lanes.entry(*to).or_default();
@@ -81,6 +82,7 @@ impl Job {
             let id = match &numbering {
                 Numbering::Next => lane.take_id(),
                 Numbering::Fixed(id) => *id,
+                Numbering::Receipt => MessageId::first(time::now()),
                 // Each pointer has a stream of its own, so a reader that cannot read it sees no gap among the other
                 // messages. Its id follows from its contents, so the relay recognises it if it is sent again.
                 Numbering::Pointer(data, finished) => {
@@ -99,13 +101,17 @@ impl Job {
         Self {
             addressees: recipients.iter().map(address).collect(),
             upload,
-            kind: if matches!(numbering, Numbering::Pointer(..)) { Kind::Pointer } else { Kind::Message },
+            kind: match numbering {
+                Numbering::Pointer(..) => Kind::Pointer,
+                Numbering::Receipt => Kind::Receipt,
+                Numbering::Next | Numbering::Fixed(_) => Kind::Message,
+            },
             data,
             total,
             is_quiet,
             may_withdraw: matches!(numbering, Numbering::Next),
-            expires_at,
-            deadline: expires_at,
+            expiry,
+            deadline: expiry.and_then(|expiry| Instant::now().checked_add(expiry.left())),
             stores: Stores::default(),
             connection: 0,
             is_oversized: false,
@@ -125,6 +131,10 @@ impl Job {
         self.withdrawn.is_some()
     }
 
+    pub(super) fn has_expired(&self, now: Instant) -> bool {
+        self.deadline.is_some_and(|deadline| deadline <= now) || self.expiry.is_some_and(Expiry::has_passed)
+    }
+
     /// Whether the outcomes are settled. Some of its frames may still be unanswered.
     pub(super) fn has_ended(&self) -> bool {
         self.caller.is_none()
@@ -134,7 +144,12 @@ impl Job {
     pub(super) fn end(&mut self, now: Instant) -> Option<Self> {
         let outcome = |(index, it): (usize, &Addressee)| Outcome {
             to: it.to,
-            id: it.id,
+            // The recipient drops whatever comes under the id of a withdrawn message, so another attempt needs a new one.
+            id: if self.may_withdraw && self.upload.needs_withdrawal(index) {
+                MessageId::first(time::now())
+            } else {
+                it.id
+            },
             result: self.upload.failure(index).cloned().map_or(Ok(()), Err),
         };
         // A withdrawal that fails needs no report: the message has failed already, and its chunks expire at the relay.
@@ -153,7 +168,7 @@ impl Job {
             data: Arc::new(Bytes::new()),
             // A withdrawal is not worth waking the recipient's device.
             is_quiet: true,
-            deadline: self.expires_at.into_iter().chain([now + WITHDRAWAL_TIMEOUT]).min(),
+            deadline: self.deadline.into_iter().chain([now + WITHDRAWAL_TIMEOUT]).min(),
             stores: Stores::default(),
             connection: 0,
             is_collecting: false,
@@ -178,6 +193,7 @@ impl Job {
         if std::mem::replace(&mut self.connection, connection) == connection {
             return Ok(());
         }
+        self.expiry.map_or(Ok(()), |expiry| expiry.check(terms))?;
         let store = self.stores.number(&terms.store_id).map_err(Error::Broken)?;
         if self.upload.move_to(store) {
             dialer.options.observer.warn(STARTS_OVER);
@@ -211,7 +227,8 @@ impl Job {
             return Ok(ClientPayload::RoomQuery(RoomQuery { recipient_id: first.to.to_string().into(), bytes }));
         }
         let data = self.data.read(range.start as u64, range.len())?;
-        let (ttl_secs, wake) = (ttl_secs(self.expires_at), self.is_quiet.then_some(false));
+        let ttl_secs = self.expiry.and_then(Expiry::ttl_secs);
+        let wake = self.is_quiet.then_some(false);
         let chunk = |id| Chunk { kind, id, total, offset: range.start, data: data.clone() };
         if recipients.len() == 1 {
             let ciphertext = Sealer::new(identity, first.to)?.seal(&chunk(first.id)).into();

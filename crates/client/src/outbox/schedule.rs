@@ -100,6 +100,10 @@ impl Schedule {
         self.open == 0
     }
 
+    pub(super) fn awaits_answer(&self) -> bool {
+        !self.sent.is_empty()
+    }
+
     /// Returns the next time at which something is due that no answer will cause.
     pub(super) fn wake_at(&self, now: Instant) -> Option<Instant> {
         let paced_until = self.paced_until.filter(|until| *until > now && !self.ready.is_empty());
@@ -144,6 +148,11 @@ impl Schedule {
             }
             self.ready.pop_front();
             job.is_ready = false;
+            // No timer has fired if the lifetime has passed while the device slept.
+            if job.has_expired(now) {
+                self.fail(number, &Error::Expired);
+                continue;
+            }
             if let Err(error) = job.use_connection(self.connections + 1, terms, dialer) {
                 self.fail(number, &error);
                 continue;
@@ -288,7 +297,7 @@ impl Schedule {
 
     fn settle_job(&mut self, number: u64, stops_at_failure: bool, now: Instant) {
         let Some(job) = self.jobs.get_mut(&number) else { return };
-        if job.deadline.is_some_and(|deadline| deadline <= now) {
+        if job.has_expired(now) {
             job.upload.fail_all(&Error::Expired);
         }
         for (index, addressee) in job.addressees.iter_mut().enumerate().filter(|(_, it)| it.is_queued) {
@@ -350,7 +359,7 @@ mod tests {
     fn add(schedule: &mut Schedule, dialer: &Dialer, number: u64, bytes: usize) -> oneshot::Receiver<Vec<Outcome>> {
         let ((outcomes, awaited), message) = (oneshot::channel(), Outgoing::new(vec![0; bytes]));
         let recipients = [dialer.identity.id()].into();
-        schedule.add(Submission { number, recipients, message, expires_at: None, outcomes }, dialer);
+        schedule.add(Submission { number, recipients, message, expiry: None, outcomes }, dialer);
         awaited
     }
 
@@ -368,6 +377,21 @@ mod tests {
             schedule.answered(&ids[0], None, &mut dialer, now);
             assert_eq!(frame_ids(&mut schedule, &dialer, now).len(), 1);
         }
+    }
+
+    #[test]
+    fn a_message_whose_lifetime_has_passed_during_a_sleep_is_not_sent() {
+        let mut schedule = Schedule::default();
+        let dialer = failing();
+        let (outcomes, mut awaited) = oneshot::channel();
+        let recipients = [dialer.identity.id()].into();
+        schedule.add(Submission { number: 2, recipients, message: "ring".into(), expiry: None, outcomes }, &dialer);
+        schedule.settle(&dialer, Instant::now());
+        let before_the_sleep = waystation_platform::time::now().shifted(-3_600_000);
+        let expiry = crate::expiry::Expiry::since(before_the_sleep, Duration::from_secs(60));
+        schedule.jobs.get_mut(&2).unwrap().expiry = Some(expiry);
+        assert!(frame_ids(&mut schedule, &dialer, Instant::now()).is_empty());
+        assert!(matches!(awaited.try_recv().unwrap()[0].result, Err(Error::Expired)));
     }
 
     #[test]

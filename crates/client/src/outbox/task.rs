@@ -16,8 +16,9 @@ use crate::socket::ConnectOptions;
 use waystation_wire::vauchi::handshake::Handshake;
 use waystation_wire::vauchi::reply::Reply;
 
-/// The connection is closed after this long without a message.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The connection is closed after this long without a message. Its pings in that time take fewer bytes than a new
+/// connection with TLS does.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The most commands that are taken before their frames are written.
 const MAX_BATCH: usize = 256;
@@ -64,6 +65,9 @@ impl Task {
             if close_at.is_some_and(|at| at <= now) {
                 self.close().await;
                 continue;
+            }
+            if let Some(session) = &mut self.session {
+                session.expect_answer(self.schedule.awaits_answer());
             }
             let wake_at = self.schedule.wake_at(now).or(close_at);
             tokio::select! {

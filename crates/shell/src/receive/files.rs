@@ -146,7 +146,7 @@ impl Receiver {
                 self.inbox.delete(blob);
             }
             Some(Kept::Whole(path)) => {
-                let message = Message::from_chunk(blob, from, chunk);
+                let message = self.inbox.message_ending_with(blob, from, chunk);
                 let line = self.output.path_line(&message, size, &path);
                 self.status.clear();
                 self.blocking(move |output| output.stdout.write(&line)).await.context(UNWRITTEN)?;
