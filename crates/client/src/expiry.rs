@@ -48,13 +48,22 @@ impl Expiry {
 
     /// Fails if the node would delete a blob before the end of the lifetime.
     pub(super) fn check(self, terms: &Terms) -> Result<(), Error> {
-        let longest = match terms.blob_ttl_secs.filter(|secs| self.lifetime > Duration::from_secs(*secs)) {
+        self.check_limit(terms.blob_ttl_secs, "nothing")
+    }
+
+    /// Likewise for an attachment, to which the operator may have given a shorter lifetime.
+    pub(super) fn check_attachment(self, terms: &Terms) -> Result<(), Error> {
+        self.check_limit(terms.attachment_ttl_secs, "no attachment").and(self.check(terms))
+    }
+
+    fn check_limit(self, limit_secs: Option<u64>, what: &str) -> Result<(), Error> {
+        let longest = match limit_secs.filter(|secs| self.lifetime > Duration::from_secs(*secs)) {
             None => return Ok(()),
             Some(SECONDS_PER_DAY) => "one day".to_owned(),
             Some(secs) if secs.is_multiple_of(SECONDS_PER_DAY) => format!("{} days", secs / SECONDS_PER_DAY),
             Some(secs) => format!("{secs} s"),
         };
-        Err(Error::TooLarge(format!("the relay keeps nothing for more than {longest}, so give a shorter lifetime")))
+        Err(Error::TooLarge(format!("the relay keeps {what} for more than {longest}, so give a shorter lifetime")))
     }
 }
 

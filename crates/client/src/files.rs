@@ -10,6 +10,7 @@ use std::fmt;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,9 +18,10 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::error::Error;
+use super::expiry::Expiry;
 use super::outbox::{Outbox, Outcome, Outgoing, Sending, check_recipients, distinct};
 use super::source::{Source, Unchanging};
 use super::transfers::{CLEANUP_GRACE, Transfers, Turn};
@@ -38,6 +40,9 @@ const MAX_RESTARTS: u32 = 3;
 
 /// A file starts over if a node with some of its chunks stays away for this long, and for as long as the upload took.
 const NODE_PATIENCE: Duration = Duration::from_secs(15);
+
+/// How often an upload looks at its lifetime, because a timer stands still while the device sleeps.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A file that is to be sent as an attachment.
 #[must_use]
@@ -91,7 +96,9 @@ impl OutgoingFile {
         Self { caption: caption.into(), ..self }
     }
 
-    /// Has the relay delete the file if it is not fetched within this time, which begins with the upload.
+    /// Has the relay delete the file if it is not fetched within this time, which begins with the upload and also
+    /// passes while the device sleeps. If the relay keeps no attachment for so long, the upload fails with
+    /// [`Error::TooLarge`].
     pub fn lifetime(self, lifetime: impl Into<Option<Duration>>) -> Self {
         Self { lifetime: lifetime.into(), ..self }
     }
@@ -129,7 +136,7 @@ pub struct FileUpload {
     sealer: Arc<ChunkSealer>,
     /// The size, which a stream has only at its end.
     size: Option<u64>,
-    expires_at: Option<Instant>,
+    expiry: Option<Expiry>,
 }
 
 impl FileUpload {
@@ -150,10 +157,12 @@ impl FileUpload {
                 return Err(Error::Invalid(format!("the {what} of a file can have at most {most} bytes")));
             }
         }
-        let (secret, progress) = (rand::random(), Progress::begin());
+        let secret = rand::random();
+        let progress = Progress::begin();
         let size = if let Contents::Source(source) = &file.contents { Some(source.size()) } else { None };
-        let (sealer, expires_at) = (sealer(&secret, &progress)?, expiry(&file, &progress));
-        Ok(Self { transfers, outbox, recipients, file, secret, progress, sealer, size, expires_at })
+        let sealer = sealer(&secret, &progress)?;
+        let expiry = expiry(&file, &progress);
+        Ok(Self { transfers, outbox, recipients, file, secret, progress, sealer, size, expiry })
     }
 
     /// Goes on from saved progress, or from [`Progress::begin`]. The keys follow from it and from `secret`, which a
@@ -162,8 +171,10 @@ impl FileUpload {
     /// # Errors
     /// [`Error::Invalid`] if no key can be made.
     pub fn resume(&mut self, secret: [u8; 32], progress: Progress) -> Result<(), Error> {
-        (self.sealer, self.expires_at) = (sealer(&secret, &progress)?, expiry(&self.file, &progress));
-        (self.secret, self.progress) = (secret, progress);
+        self.sealer = sealer(&secret, &progress)?;
+        self.expiry = expiry(&self.file, &progress);
+        self.secret = secret;
+        self.progress = progress;
         Ok(())
     }
 
@@ -219,16 +230,15 @@ impl FileUpload {
         let mut restarts = if matches!(self.file.contents, Contents::Source(_)) { MAX_RESTARTS } else { 0 };
         let _in_use = self.transfers.in_use();
         loop {
-            let time_left = self.expires_at.map_or(Duration::MAX, |at| at - Instant::now());
-            let stored = timeout(time_left, self.attempt(turn.take(), restarts > 0, &mut save)).await;
-            match stored.unwrap_or(Err(Error::Expired)) {
+            match unless_expired(self.expiry, self.attempt(turn.take(), restarts > 0, &mut save)).await {
                 Err(error) if restarts > 0 && (error.is_gone() || matches!(error, Error::ChunksMissing)) => {
                     self.transfers.options.observer.warn(&format!("the upload starts over: {error}"));
                 }
                 ended => return ended,
             }
             // The upload gets a new id, because the relay may have deleted the old one for good.
-            let (id, lost) = (self.id(), self.progress);
+            let id = self.id();
+            let lost = self.progress;
             self.resume(self.secret, Progress::begin())?;
             save(self.id(), self.progress);
             withdraw(&self.transfers, id, lost).await;
@@ -241,7 +251,7 @@ impl FileUpload {
     pub fn announce(&mut self, save: impl FnOnce(AttachmentId, Progress)) -> Sending {
         let finished = *self.progress.finished.get_or_insert_with(time::now);
         save(self.id(), self.progress);
-        let lifetime = self.expires_at.map(|at| at - Instant::now());
+        let lifetime = self.expiry.map(Expiry::left);
         self.outbox.send(&self.recipients, Outgoing::pointer(&self.pointer(), finished).lifetime(lifetime))
     }
 
@@ -270,7 +280,8 @@ impl FileUpload {
         may_restart: bool,
         save: &mut impl FnMut(AttachmentId, Progress),
     ) -> Result<(), Error> {
-        let (id, (chunk_bytes, limit)) = (self.id(), self.transfers.limits().await?);
+        let id = self.id();
+        let (chunk_bytes, limit) = self.transfers.limits(self.expiry).await?;
         // The connection for the pointers opens while the chunks are on their way.
         self.outbox.stand_by();
         check_size(self.size.unwrap_or(0), limit)?;
@@ -287,10 +298,10 @@ impl FileUpload {
             let done = u64::from(self.progress.stored) * u64::from(start.chunk_bytes);
             self.transfers.options.observer.progress(done, self.size);
         };
-        self.transfers.store(id, chunks, turn, self.expires_at, on_stored).await?;
+        self.transfers.store(id, chunks, turn, self.expiry, on_stored).await?;
         self.size = Some(reader.await.map_err(io::Error::other)??);
         let patience = if may_restart { began.elapsed().max(NODE_PATIENCE) } else { Duration::MAX };
-        self.transfers.finish(&self.pointer(), &self.recipients, self.expires_at, patience).await
+        self.transfers.finish(&self.pointer(), &self.recipients, self.expiry, patience).await
     }
 
     fn pointer(&self) -> Pointer {
@@ -313,8 +324,21 @@ fn sealer(secret: &[u8; 32], progress: &Progress) -> Result<Arc<ChunkSealer>, Er
     sealer.map(Arc::new).map_err(|error| Error::Invalid(error.to_string()))
 }
 
-fn expiry(file: &OutgoingFile, progress: &Progress) -> Option<Instant> {
-    Instant::now().checked_add(file.lifetime?.saturating_sub(progress.age()))
+fn expiry(file: &OutgoingFile, progress: &Progress) -> Option<Expiry> {
+    file.lifetime.map(|lifetime| Expiry::since(progress.began, lifetime))
+}
+
+/// Gives `work` up at the end of the lifetime.
+async fn unless_expired(expiry: Option<Expiry>, work: impl Future<Output = Result<(), Error>>) -> Result<(), Error> {
+    let Some(expiry) = expiry else { return work.await };
+    let mut work = pin!(work);
+    while !expiry.has_passed() {
+        tokio::select! {
+            ended = &mut work => return if expiry.has_passed() { ended.and(Err(Error::Expired)) } else { ended },
+            () = sleep(expiry.left().min(EXPIRY_INTERVAL)) => {}
+        }
+    }
+    Err(Error::Expired)
 }
 
 async fn withdraw(transfers: &Transfers, id: AttachmentId, progress: Progress) -> bool {
@@ -361,5 +385,23 @@ fn seal_chunks(
             return Ok(end);
         }
         index += 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_upload_expires_while_the_monotonic_clock_stands_still() {
+        let lifetime = Duration::from_millis(20);
+        let sleeps_through_it = async {
+            std::thread::sleep(2 * lifetime);
+            Ok(())
+        };
+        assert!(matches!(unless_expired(Some(Expiry::after(lifetime)), sleeps_through_it).await, Err(Error::Expired)));
+        assert!(matches!(unless_expired(Some(Expiry::after(lifetime)), pending()).await, Err(Error::Expired)));
     }
 }

@@ -136,6 +136,9 @@ impl Pipeline {
             return self.reset().await;
         }
         let wake_at = if self.queue.is_empty() { self.reset_at } else { self.next_attempt().filter(|at| *at > now) };
+        if let Some(session) = &mut self.session {
+            session.expect_answer(!self.sent.is_empty());
+        }
         let reply = async {
             match &mut self.session {
                 Some(session) => session.next().await,

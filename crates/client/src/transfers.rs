@@ -16,11 +16,11 @@ use tokio_util::task::TaskTracker;
 
 use super::dialer::Dialer;
 use super::error::{Error, Refusal};
+use super::expiry::Expiry;
 use super::options::Options;
 use super::outbox::Outbox;
 use super::pipeline::{Answer, Pipeline, Request, Shared};
 use super::reasons::Reason;
-use super::session::ttl_secs;
 use waystation_crypto::identity::ClientId;
 use waystation_wire::attachment::{AttachmentId, CHUNK_BYTES, MAX_CHUNKS, OVERHEAD_BYTES, Pointer, USUAL_CHUNK_BYTES};
 use waystation_wire::vauchi::payload::{
@@ -116,10 +116,12 @@ impl Transfers {
         self.turns.clone().lock_owned().await
     }
 
-    /// Returns the size of a new attachment's chunks, and the largest file that the node takes.
-    pub(super) async fn limits(&self) -> Result<(u32, u64), Error> {
+    /// Returns the size of a new attachment's chunks, and the largest file that the node takes. Fails if the node would
+    /// not keep the attachment until `expiry`.
+    pub(super) async fn limits(&self, expiry: Option<Expiry>) -> Result<(u32, u64), Error> {
         oldest_answer(&mut [self.request(None, 0, Duration::MAX)].into()).await?;
         let terms = &self.shared.borrow().terms;
+        expiry.map_or(Ok(()), |expiry| expiry.check_attachment(terms))?;
         let room = terms.blob_bytes.unwrap_or(usize::MAX).saturating_sub(OVERHEAD_BYTES);
         let chunk_bytes = u32::try_from(room).unwrap_or(u32::MAX).clamp(*CHUNK_BYTES.start(), USUAL_CHUNK_BYTES);
         Ok((chunk_bytes, terms.attachment_bytes.unwrap_or(u64::MAX).min(MAX_CHUNKS * u64::from(chunk_bytes))))
@@ -131,7 +133,7 @@ impl Transfers {
         id: AttachmentId,
         mut chunks: mpsc::Receiver<(u32, Vec<u8>)>,
         mut turn: Option<Turn>,
-        expires_at: Option<Instant>,
+        expiry: Option<Expiry>,
         mut on_stored: impl FnMut(),
     ) -> Result<(), Error> {
         let (mut is_open, mut asked, patience) = (true, VecDeque::new(), self.options.retry_for);
@@ -153,9 +155,14 @@ impl Transfers {
                         drop(turn.take());
                         continue;
                     };
-                    let (bytes, ttl_secs, ciphertext) = (chunk.len(), ttl_secs(expires_at), chunk.into());
-                    let (attachment_id, index) = (id.0, index.into());
-                    let store = AttachmentStore { attachment_id, index, ttl_secs, chain: None, ciphertext };
+                    let bytes = chunk.len();
+                    let store = AttachmentStore {
+                        attachment_id: id.0,
+                        index: index.into(),
+                        ttl_secs: expiry.and_then(Expiry::ttl_secs),
+                        chain: None,
+                        ciphertext: chunk.into(),
+                    };
                     asked.push_back(self.request_chunk(ClientPayload::AttachmentStore(store), bytes, patience));
                 }
             }
@@ -169,14 +176,17 @@ impl Transfers {
         &self,
         file: &Pointer,
         recipients: &[ClientId],
-        expires_at: Option<Instant>,
+        expiry: Option<Expiry>,
         patience: Duration,
     ) -> Result<(), Error> {
         let (began, retry_for) = (Instant::now(), self.options.retry_for);
         loop {
-            let (recipient_ids, chunks) = (recipients.iter().map(|to| to.0).collect(), Some(file.chunks().into()));
-            let finish =
-                AttachmentFinish { attachment_id: file.id.0, recipient_ids, chunks, ttl_secs: ttl_secs(expires_at) };
+            let finish = AttachmentFinish {
+                attachment_id: file.id.0,
+                recipient_ids: recipients.iter().map(|to| to.0).collect(),
+                chunks: Some(file.chunks().into()),
+                ttl_secs: expiry.and_then(Expiry::ttl_secs),
+            };
             match self.ask(ClientPayload::AttachmentFinish(finish), patience).await {
                 Err(Error::Refused(Refusal { reason: Reason::NotFound | Reason::Unavailable, .. })) => {
                     return Err(Error::ChunksMissing);
@@ -284,8 +294,12 @@ impl Transfers {
     fn request(&self, payload: Option<ClientPayload<'static>>, bytes: usize, patience: Duration) -> Asked {
         let (answer, answered) = oneshot::channel();
         self.shared.send_modify(|shared| shared.reserved += bytes);
-        // If the connection is closed, the missing answer says so.
-        drop(self.requests.send(Request { payload, bytes, patience: patience.min(self.options.retry_for), answer }));
+        let request = Request { payload, bytes, patience: patience.min(self.options.retry_for), answer };
+        if let Err(unsent) = self.requests.send(request) {
+            let error = if self.stop.token().is_cancelled() { Error::Closed } else { Error::RuntimeEnded };
+            // The receiver is still here.
+            drop(unsent.0.answer.send(Err(error)));
+        }
         Asked { answer: answered, bytes, shared: self.shared.clone() }
     }
 }

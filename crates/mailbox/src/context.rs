@@ -176,6 +176,7 @@ impl Context {
             blob_ttl_secs: self.config.ttl.as_secs(),
             // A sender had better learn at once of a file that can never fit, than fill the store with a part of it.
             attachment_bytes: attachment_bytes.min(room).min(terms.quota_of(subject).unwrap_or(u64::MAX)),
+            attachment_ttl_secs: terms.attachment_ttl.filter(|ttl| *ttl < self.config.ttl).map(|ttl| ttl.as_secs()),
         }
     }
 

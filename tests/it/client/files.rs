@@ -1,6 +1,7 @@
 //! A file is stored once, and leaves the relay when no recipient needs it any more.
 
 use std::io::{Cursor, Write};
+use std::time::Duration;
 
 use waystation::client::{Error, OutgoingFile, Reason};
 
@@ -69,4 +70,17 @@ async fn a_file_that_fails_leaves_nothing_at_the_relay() {
     let wordy = OutgoingFile::new("photo", "").caption(vec![0; 8193]);
     assert!(matches!(alice.send_file(bob.id(), wordy).await, Err(Error::Invalid(_))));
     assert_eq!(node.count_blobs(), before);
+}
+
+#[tokio::test]
+async fn a_lifetime_that_the_relay_would_cut_short_is_refused() {
+    for (settings, days) in [(&[][..], 90), (&[("RELAY_ATTACHMENT_TTL_SECS", "14d")], 14)] {
+        let node = TestNode::start(settings).await;
+        let [alice, bob] = clients(node.public);
+        let lasting = |days: u64| OutgoingFile::new("photo", photo()).lifetime(Duration::from_secs(days * 86_400));
+        let refused = ended(alice.send_file(bob.id(), lasting(days + 1))).await.unwrap_err();
+        assert!(matches!(&refused, Error::TooLarge(text) if text.contains(&format!("{days} days"))), "{refused}");
+        assert_eq!(node.count_blobs(), 0);
+        ended(alice.send_file(bob.id(), lasting(days))).await.unwrap();
+    }
 }

@@ -42,6 +42,12 @@ impl Scene {
         Client::new(self.identity.clone(), options(&[self.proxy.address]))
     }
 
+    async fn alice_on_new_line(&self) -> (Client, TcpProxy) {
+        let line = TcpProxy::start(&[self.node.public]).await;
+        line.stall_after(STALL_BYTES);
+        (Client::new(self.identity.clone(), options(&[line.address])), line)
+    }
+
     fn file(&self) -> OutgoingFile {
         OutgoingFile::new("video", self.video.clone())
     }
@@ -145,10 +151,9 @@ async fn another_client_continues_an_upload_from_its_checkpoint() {
         cancel(first.send_file(scene.bob.id(), file()), scene.upload_stalls()).await;
         ended(first.close()).await;
 
-        scene.proxy.cut();
-        scene.proxy.stall_after(STALL_BYTES);
-        ended(scene.alice().send_file(scene.bob.id(), file())).await.unwrap();
-        assert!(scene.bobs_file().await == scene.video && !scene.proxy.has_stalled());
+        let (second, line) = scene.alice_on_new_line().await;
+        ended(second.send_file(scene.bob.id(), file())).await.unwrap();
+        assert!(scene.bobs_file().await == scene.video && !line.has_stalled());
         assert_eq!((scene.node.count_blobs(), scene.names()), (0, vec!["video".to_owned()]));
     }
 }
@@ -201,11 +206,9 @@ async fn another_client_continues_a_download_and_leaves_only_the_whole_file() {
     cancel(first.download(&message).unwrap().save(&path), stalls).await;
     assert_eq!(fs::read(&path).unwrap(), b"an older version");
 
-    ended(first.close()).await;
-    scene.proxy.cut();
-    scene.proxy.stall_after(STALL_BYTES);
-    ended(scene.alice().download(&message).unwrap().save(&path)).await.unwrap();
-    assert!(fs::read(&path).unwrap() == scene.video && !scene.proxy.has_stalled());
+    let (second, line) = scene.alice_on_new_line().await;
+    ended(second.download(&message).unwrap().save(&path)).await.unwrap();
+    assert!(fs::read(&path).unwrap() == scene.video && !line.has_stalled());
     let mut names = scene.names();
     names.sort();
     assert_eq!(names, [".waystation-notes.download", "video"]);

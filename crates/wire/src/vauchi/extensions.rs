@@ -231,6 +231,8 @@ pub struct Limits {
     pub blob_ttl_secs: u64,
     /// The maximum size of the file in an attachment.
     pub attachment_bytes: u64,
+    /// The time for which an attachment waits for its recipients, if that is less than for other blobs.
+    pub attachment_ttl_secs: Option<u64>,
 }
 
 impl Limits {
@@ -247,6 +249,7 @@ impl Limits {
             ("idle_timeout_ms", Some(self.idle_timeout_ms)),
             ("blob_ttl_secs", Some(self.blob_ttl_secs)),
             ("attachment_bytes", Some(self.attachment_bytes)),
+            ("attachment_ttl_secs", self.attachment_ttl_secs),
         ];
         all.into_iter().filter_map(|(name, value)| Some((name, value?)))
     }

@@ -86,6 +86,8 @@ pub struct Terms {
     pub idle_timeout_ms: Option<u64>,
     /// The longest time for which the relay keeps a blob.
     pub blob_ttl_secs: Option<u64>,
+    /// The longest time for which it keeps an attachment, if that is shorter.
+    pub attachment_ttl_secs: Option<u64>,
 }
 
 impl Terms {
