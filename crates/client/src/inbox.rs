@@ -39,7 +39,7 @@ use super::outbox::Outbox;
 use super::reasons::Reason;
 use super::requests::{Request, Requests};
 use super::transfers::Transfers;
-pub use event::{Event, Wanted};
+pub use event::{Capacity, Event, Wanted};
 use keeper::Wakers;
 use reader::Reader;
 pub(super) use tickets::Ticket;
@@ -196,7 +196,19 @@ impl Inbox {
 
     /// Has the relay delete a blob that is unreadable, unwanted or saved.
     pub fn delete(&mut self, blob: BlobId) {
-        self.change(|reader| reader.link.acknowledgments.add([blob]));
+        self.change(|reader| reader.delete(blob));
+    }
+
+    /// Leaves a saved chunk at the relay until it is passed to [`Inbox::delete`], but spares a new connection its
+    /// delivery as far as possible.
+    pub fn hold(&mut self, blob: BlobId) {
+        self.change(|reader| reader.hold(blob));
+    }
+
+    /// Returns the limits of the node, or no limits without a connection.
+    #[must_use]
+    pub fn capacity(&self) -> Capacity {
+        self.reader.lock().link.capacity()
     }
 
     /// Has the relay delete an unreadable blob, and warns of the first. The blob stays if it is in a later format, or

@@ -91,7 +91,7 @@ pub mod advanced {
     pub use crate::assembly::Incomplete;
     pub use crate::download::Partial;
     pub use crate::files::{Checkpoint, FileUpload, Progress};
-    pub use crate::inbox::{Event, Wanted};
+    pub use crate::inbox::{Capacity, Event, Wanted};
     pub use crate::outbox::MAX_RECIPIENTS;
     pub use crate::requests::{Answer, Request};
     pub use crate::source::Source;

@@ -4,7 +4,7 @@
 //!
 //! | extension | content |
 //! |---|---|
-//! | `part` | the acknowledged chunks of an ordinary message, of which the relay has no copy any more |
+//! | `part` | the chunks of an ordinary message, of which the relay may have no copy any more |
 //! | `download` | the fetched chunks of an attachment |
 //! | `saved` | the name that an attachment has got, which keeps it from being saved again while its pointer waits |
 
@@ -44,13 +44,19 @@ pub(super) struct Folder {
     pub(super) directory: PathBuf,
     /// The beginning of the hidden files' names.
     prefix: String,
+    /// Whether an earlier run has left a sender's folder or a hidden file in it.
+    pub(super) is_reused: bool,
 }
 
 impl Folder {
     /// Creates the directory if it is missing.
     pub(super) fn new(directory: &Path, recipient: ClientId) -> io::Result<Self> {
         fs::create_dir_all(directory)?;
-        Ok(Self { directory: directory.to_owned(), prefix: format!(".waystation-{}-", hex::encode(&recipient.0[..8])) })
+        let prefix = format!(".waystation-{}-", hex::encode(&recipient.0[..8]));
+        let is_ours = |name: &str| name.starts_with(&prefix) || hex::decode_to_slice(name, &mut [0; 32]).is_ok();
+        let mut entries = fs::read_dir(directory).into_iter().flatten().flatten();
+        let is_reused = entries.any(|entry| entry.file_name().to_str().is_some_and(is_ours));
+        Ok(Self { directory: directory.to_owned(), prefix, is_reused })
     }
 
     /// Saves the data of each message as `SENDER/SEQUENCE-STREAM`, and returns the paths. A sender's messages thus sort

@@ -2,6 +2,7 @@
 //! after that.
 
 mod files;
+mod held;
 mod runs;
 
 use std::future::pending;
@@ -23,6 +24,7 @@ use super::status::Status;
 use super::{ReceiveArgs, cancelled_by_signal, key};
 use crate::Environment;
 use crate::process::{Failure, block_on, block_on_one_worker};
+use held::{Held, Tenure};
 use waystation_client::advanced::{Event, Request, Wanted};
 use waystation_client::{Client, ClientId, Error, Inbox, Message, Observer};
 
@@ -45,6 +47,7 @@ struct Receiver {
     /// The command that gets the messages in place of `output`.
     exec: Option<Exec>,
     downloads: Downloads,
+    held: Held,
     /// The attachments whose acknowledgment the relay has not confirmed.
     unconfirmed: Vec<Message>,
     /// The time of the next search for abandoned files.
@@ -97,6 +100,11 @@ pub fn receive(arguments: ReceiveArgs, environment: &Environment) -> Result<(), 
         return Ok(block_on(async { refusing::manage(inbox(), allow, list_refused, json).await })?);
     }
     let output = Arc::new(Output::new(output, identity.id(), json)?);
+    let tenure = match &output.folder {
+        _ if follow => Tenure::Followed,
+        Some(folder) if folder.is_reused => Tenure::Reused,
+        _ => Tenure::Fresh,
+    };
 
     let left_behind = block_on_one_worker(async {
         let client = Client::new(identity, options);
@@ -107,6 +115,7 @@ pub fn receive(arguments: ReceiveArgs, environment: &Environment) -> Result<(), 
             inbox,
             output,
             downloads: Downloads::new(client.clone(), retry_for),
+            held: Held::new(tenure),
             unconfirmed: Vec::new(),
             sweep_at: Instant::now(),
             exec: exec.map(|command| Exec::new(command, client.clone(), reply, follow)),
@@ -167,6 +176,7 @@ impl Receiver {
                 step = next_step(exec) => self.take_step(step).await?,
                 report = self.downloads.next(self.remaining) => self.take_report(report).await?,
                 event = self.inbox.next_event() => self.handle(event.context("cannot receive")?).await?,
+                () = files::until(self.held.next_stall()) => self.make_room(),
             }
         }
         if self.exec.as_ref().is_some_and(|exec| exec.queue.has_overflowed) && self.remaining > 0 {
@@ -258,6 +268,8 @@ impl Receiver {
                 }
                 self.sweep_at = Instant::now();
                 self.sweep_if_due().context("cannot delete abandoned files")?;
+                self.held.has_backlog_ended = true;
+                self.make_room();
                 self.is_ending = !self.follows;
                 if self.is_ending {
                     self.settle_incomplete().context("cannot deal with the incomplete files")?;

@@ -27,6 +27,11 @@ async fn start_stalled_upload(node: &TestNode, proxy: &TcpProxy, shell: &Shell) 
     sender
 }
 
+/// Leaves the saved chunks only on disk, as a run does that has had to make room.
+async fn discard_at_relay(node: &TestNode, shell: &Shell) {
+    shell.succeeds(&format!("waystation receive --key bob.key --discard incomplete --url ws://{}", node.public)).await;
+}
+
 #[tokio::test]
 async fn an_upload_and_a_download_go_on_where_their_connection_broke() {
     let (node, proxy, shell, photo) = behind_proxy().await;
@@ -103,15 +108,46 @@ async fn the_chunks_of_a_killed_sender_stay_until_they_are_discarded() {
 }
 
 #[tokio::test]
+async fn a_file_is_not_split_between_the_directories_of_two_runs() {
+    for first in ["--output first", "--output used", "--output first --follow --count 1"] {
+        let (node, proxy, shell, _) = behind_proxy().await;
+        let receive = format!("waystation receive --key bob.key --url ws://{}", node.public);
+        shell.send_to_bob("earlier").await;
+        shell.succeeds(&format!("{receive} --output used")).await;
+        let sender = start_stalled_upload(&node, &proxy, &shell).await;
+        shell.succeeds("echo meanwhile | waystation send --key carol.key $BOB").await;
+        assert_eq!(shell.run(&format!("{receive} {first} | xargs cat")).await.stdout, b"meanwhile\n");
+
+        proxy.stall_after(usize::MAX);
+        proxy.cut();
+        assert_eq!(ended(sender).await.code, Some(0));
+        shell.succeeds(&format!("cmp photo $({receive} --output second)")).await;
+        assert_eq!(node.count_blobs(), 0, "{first}");
+    }
+}
+
+#[tokio::test]
+async fn a_saved_download_goes_on_where_its_connection_broke() {
+    let (node, proxy, shell, _) = behind_proxy().await;
+    shell.succeeds(&format!("{SEND} --url ws://{}", node.public)).await;
+    proxy.break_after(1_900_000);
+    shell.succeeds("cmp photo $(waystation receive --key bob.key --output inbox)").await;
+    assert_eq!(node.count_blobs(), 0);
+}
+
+#[tokio::test]
 async fn saved_chunks_stay_until_their_file_is_whole_withdrawn_discarded_or_abandoned() {
-    for end in ["whole", "withdrawn", "changed", "discarded", "abandoned"] {
+    for end in ["whole", "whole from disk", "withdrawn", "changed", "discarded", "abandoned"] {
         let (node, proxy, shell, _) = behind_proxy().await;
         let sender = start_stalled_upload(&node, &proxy, &shell).await;
         let save = format!("waystation receive --key bob.key --output inbox --url ws://{}", node.public);
         shell.fails(&save, 75, "is incomplete (1.05 MB of 3.00 MB)").await;
-        assert_eq!(node.count_blobs(), 0);
+        assert_eq!(node.count_blobs(), 2);
+        if end == "whole from disk" || end == "abandoned" {
+            discard_at_relay(&node, &shell).await;
+        }
         match end {
-            "whole" => {
+            "whole" | "whole from disk" => {
                 proxy.stall_after(usize::MAX);
                 proxy.cut();
                 shell.succeeds(&format!("cmp photo $({save} --follow --count 1) && rm inbox/*/*")).await;
@@ -126,6 +162,7 @@ async fn saved_chunks_stay_until_their_file_is_whole_withdrawn_discarded_or_aban
             _ => drop(shell.succeeds("touch -d '31 days ago' inbox/.*.part").await),
         }
         assert_eq!(shell.succeeds(&format!("{save} && find inbox -type f")).await, "", "{end}");
+        assert_eq!(node.count_blobs(), 0, "{end}");
     }
 }
 
@@ -138,6 +175,7 @@ async fn saved_chunks_are_neither_discarded_nor_abandoned_while_a_node_is_away()
     let _sender = start_stalled_upload(&nodes[0], &proxy, &shell).await;
     let save = format!("waystation receive --key bob.key --output inbox --url ws://{}", nodes[0].public);
     shell.fails(&save, 75, "is incomplete").await;
+    discard_at_relay(&nodes[0], &shell).await;
     shell.succeeds("touch -d '31 days ago' inbox/.*.part").await;
     nodes[0].block(&nodes[1]);
     nodes[0].view_is(1).await;

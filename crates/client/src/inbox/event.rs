@@ -37,6 +37,15 @@ pub enum Event {
     },
 }
 
+/// What one sender may have in a mailbox.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Capacity {
+    /// The size of all its blobs.
+    pub bytes: usize,
+    /// The number of its blobs.
+    pub blobs: usize,
+}
+
 /// The senders whose messages an inbox takes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Wanted {

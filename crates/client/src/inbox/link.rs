@@ -9,6 +9,7 @@ use futures::FutureExt;
 use tokio::task::JoinSet;
 use tokio::time::{Sleep, sleep_until};
 
+use super::event::Capacity;
 use crate::acknowledgments::Acknowledgments;
 use crate::dialer::{Dialer, Dialing};
 use crate::error::{ClientError, Error};
@@ -74,6 +75,15 @@ impl Link {
     /// Returns the time by the relay's clock at which the connection has opened.
     pub(super) fn opened_at(&self) -> Option<Millis> {
         self.session.as_ref()?.terms.server_time_ms.map(Millis)
+    }
+
+    pub(super) fn capacity(&self) -> Capacity {
+        let terms = self.session.as_ref().map(|session| &session.terms);
+        let lowest = |limits: Option<[Option<usize>; 2]>| limits.into_iter().flatten().flatten().min();
+        Capacity {
+            bytes: lowest(terms.map(|terms| [terms.sender_bytes, terms.mailbox_bytes])).unwrap_or(usize::MAX),
+            blobs: lowest(terms.map(|terms| [terms.sender_blobs, terms.mailbox_blobs])).unwrap_or(usize::MAX),
+        }
     }
 
     pub(super) fn dial(&mut self, wishes: Handshake<'static>) {

@@ -50,6 +50,8 @@ pub(super) struct Reader {
     /// The ends of backlogs in `ahead` that had arrived before the caller asked to look again.
     stale_ends: usize,
     pub(super) assembler: Assembler,
+    /// The chunks that the caller has saved and not deleted, as far as a handshake can list them.
+    saved: BTreeSet<BlobId>,
     gaps: Gaps,
     tickets: Tickets,
     outbox: Outbox,
@@ -78,6 +80,7 @@ impl Reader {
             end: None,
             stale_ends: 0,
             assembler: Assembler::default(),
+            saved: BTreeSet::new(),
             gaps: Gaps::default(),
             tickets: Tickets::new(waker),
             outbox,
@@ -226,6 +229,17 @@ impl Reader {
         self.link.acknowledgments.add(blobs);
     }
 
+    pub(super) fn hold(&mut self, blob: BlobId) {
+        if self.saved.len() < MAX_HELD {
+            self.saved.insert(blob);
+        }
+    }
+
+    pub(super) fn delete(&mut self, blob: BlobId) {
+        self.saved.remove(&blob);
+        self.link.acknowledgments.add([blob]);
+    }
+
     pub(super) fn pass_over(&mut self, blob: BlobId, cause: Unreadable) {
         let stays = cause == Unreadable::LaterFormat || matches!(self.wanted, Wanted::Only(_));
         if !stays {
@@ -285,7 +299,7 @@ impl Reader {
 
     /// Returns the members of a handshake that keep a new connection from delivering what the client has already.
     fn wishes(&mut self) -> Handshake<'static> {
-        let held = self.order.begin_backlog().chain(self.assembler.held_blobs());
+        let held = self.order.begin_backlog().chain(self.assembler.held_blobs()).chain(self.saved.iter().copied());
         let held = held.chain(self.link.acknowledgments.unconfirmed()).take(MAX_HELD).collect();
         let (resume_id, resume_offset) =
             self.parts.resume().map(|(blob, offset)| (blob.to_string().into(), offset as u64)).unzip();

@@ -1,11 +1,14 @@
 //! How the loop of `receive` deals with files: attachments, and the chunks that `--output` saves as they come.
 
+use std::collections::BTreeSet;
+use std::future::pending;
 use std::time::Duration;
 
 use anyhow::Context;
 use indicatif::DecimalBytes;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
+use super::held::Fate;
 use super::{Receiver, SWEEP_INTERVAL, UNWRITTEN, within_grace};
 use crate::args::Discard;
 use crate::downloads::{Report, Stage, is_gone};
@@ -13,9 +16,10 @@ use crate::exec::STREAM_PATIENCE;
 use crate::folder::Kept;
 use crate::output::{GONE, describe};
 use crate::status::note;
-use waystation_client::advanced::{BlobId, Chunk, Event, Incomplete};
-use waystation_client::{ClientId, Error, Message, Observer};
+use waystation_client::advanced::{BlobId, Chunk, Event, Incomplete, Millis};
+use waystation_client::{ClientId, Error, Inbox, Message, Observer};
 use waystation_platform::file::remove;
+use waystation_platform::time;
 
 impl Receiver {
     /// Decides what becomes of an attachment.
@@ -135,25 +139,44 @@ impl Receiver {
         }
     }
 
-    /// Saves and acknowledges a chunk. If the folder does not take it, it goes to the inbox, whose event is returned.
+    /// Saves a chunk. If the folder does not take it, it goes to the inbox, whose event is returned.
     pub(super) async fn keep(&mut self, blob: BlobId, from: ClientId, chunk: Chunk) -> anyhow::Result<Option<Event>> {
-        let (copy, size) = (chunk.clone(), chunk.total as u64);
+        let copy = chunk.clone();
+        let size = chunk.total as u64;
+        let key = (from, chunk.id, chunk.total);
         let kept = self.blocking(move |it| Ok(it.folder.as_ref().map(|it| it.keep(from, &copy)).transpose()?)).await;
         match kept.context("the rest of a file stays at the relay, because it cannot be written")? {
-            None | Some(Kept::No) => return Ok(self.inbox.assemble(blob, from, chunk)),
+            None | Some(Kept::No) => {
+                if chunk.is_withdrawal() {
+                    delete(&mut self.inbox, self.held.remove(&key));
+                }
+                return Ok(self.inbox.assemble(blob, from, chunk));
+            }
             Some(Kept::Partly(received)) => {
                 self.status.progress(received, Some(size));
-                self.inbox.delete(blob);
+                match self.held.add(key, blob, time::now()) {
+                    Fate::Held => self.inbox.hold(blob),
+                    Fate::Deleted => self.inbox.delete(blob),
+                    Fate::Forgotten => {}
+                }
+                self.make_room();
             }
             Some(Kept::Whole(path)) => {
                 let message = self.inbox.message_ending_with(blob, from, chunk);
                 let line = self.output.path_line(&message, size, &path);
                 self.status.clear();
                 self.blocking(move |output| output.stdout.write(&line)).await.context(UNWRITTEN)?;
+                delete(&mut self.inbox, self.held.remove(&key));
                 self.acknowledge(message);
             }
         }
         Ok(None)
+    }
+
+    /// Has the relay delete the saved chunks whose room it needs.
+    pub(super) fn make_room(&mut self) {
+        let moved = self.held.make_room(self.inbox.capacity(), time::now());
+        delete(&mut self.inbox, moved);
     }
 
     /// Deletes abandoned files. That is due only after a complete backlog, or their rest might still be at the relay.
@@ -183,6 +206,7 @@ impl Receiver {
         // After a gap in the backlog, the missing chunks may be on a node that is down.
         if self.discard.contains(&Discard::Incomplete) && self.inbox.is_caught_up() {
             self.inbox.delete_incomplete();
+            delete(&mut self.inbox, self.held.clear());
             return Ok(on_disk.iter().try_for_each(|(_, path)| remove(path))?);
         }
         let [received, total] = [received, total].map(|bytes| DecimalBytes(bytes as u64));
@@ -196,5 +220,17 @@ impl Receiver {
              delete it with --discard incomplete"
         ));
         Ok(())
+    }
+}
+
+fn delete(inbox: &mut Inbox, blobs: BTreeSet<BlobId>) {
+    blobs.into_iter().for_each(|blob| inbox.delete(blob));
+}
+
+/// Waits for a time of the wall clock, and never returns without one.
+pub(super) async fn until(time: Option<Millis>) {
+    match time {
+        Some(at) => sleep(at.since(time::now())).await,
+        None => pending().await,
     }
 }
