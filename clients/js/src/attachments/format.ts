@@ -75,8 +75,9 @@ export function parsePointer(bytes: Uint8Array): Pointer {
     return bytes.subarray(at, (at += length));
   };
   const field = (name: keyof Description, length: number): Uint8Array => {
+    const taken = take(length);
     if (length > MAX_BYTES[name]) throw new InvalidData(`its ${name} may have at most ${MAX_BYTES[name]} bytes`);
-    return take(length);
+    return taken;
   };
   const text = (name: "name" | "type"): string => {
     return new TextDecoder("utf-8", { ignoreBOM: true }).decode(field(name, createView(take(2)).getUint16(0)));
