@@ -47,12 +47,13 @@ def test_a_page_notices_a_frozen_node_and_moves_to_another(scene):
     frozen = scene.node_at(alice.reaches(status="connected")["url"])
     [other] = [node for node in nodes if node is not frozen]
 
-    # This is the worst moment: the page has just heard from the node, and has nothing to send.
-    alice.send("carol", "the last sign of life")
+    # A page that is receiving checks its node quickly, although it has nothing to send.
+    User(page, "carol", [other]).send("alice", "the last sign of life")
+    alice.has_received("the last sign of life")
     os.kill(scene.processes[frozen].pid, signal.SIGSTOP)
     began = time.monotonic()
     alice.reaches(NOTICE_SECONDS, status="connected", url=other.url)
     print(f"the page was at another node {time.monotonic() - began:.1f} s after its own froze")
 
     User(page, "bob", [other]).send("alice", "welcome")
-    alice.has_received("welcome")
+    alice.has_received("the last sign of life", "welcome")

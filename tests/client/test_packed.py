@@ -68,10 +68,9 @@ def test_the_packed_library_runs_in_bun_deno_vue_next_and_with_the_globals_of_re
     scene.settings |= TURN
     [node] = scene.start_nodes(1)
     bun = provided("tools/conda.sh", "bun", "1.3.11") / "bun"
-    deno = provided("tools/conda.sh", "deno", "2.8.0") / "deno"
     for command in (
         [bun, "plain.mjs"],
-        [deno, "run", "--allow-net=127.0.0.1", "--allow-env", "plain.mjs"],
+        ["node_modules/.bin/deno", "run", "--allow-net=127.0.0.1", "--allow-env", "plain.mjs"],
         ["node", "vue.mjs"],
         ["node", "next.mjs"],
         ["node", "react-native.mjs"],
