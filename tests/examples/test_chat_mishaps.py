@@ -6,6 +6,7 @@ import signal
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import pytest
 from playwright.sync_api import Browser, Page, WebSocketRoute, expect
@@ -363,7 +364,7 @@ def test_the_warning_of_missing_messages_ends_when_they_arrive(chat, users):
     expect(bob.get_by_text("Seen before")).to_be_visible()
     bob.goto("about:blank")
     write(alice, "Held back")
-    node = int(re.search(r":(\d+)", alice.locator("#state").get_attribute("title"))[1]) - PORT
+    node = urlsplit(alice.locator("#state").get_attribute("title")).port - PORT
     warning = bob.locator(".warning", has_text="Some messages of Alice have not arrived")
     chat.signal(node, signal.SIGSTOP)
     try:

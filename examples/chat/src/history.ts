@@ -131,8 +131,8 @@ function latest(): Entry[] {
 }
 
 function isFilled({ from, first, count }: NonNullable<Entry["gap"]>, all: Entry[]): boolean {
-  const isInGap = ({ id, sequence = -1 }: Entry) => sequence >= first && sequence < first + count && id.startsWith(from);
-  return all.filter(isInGap).length >= count;
+  const isInGap = (sequence = -1) => sequence >= first && sequence < first + count;
+  return all.filter(({ id, sequence }) => isInGap(sequence) && id.startsWith(from)).length >= count;
 }
 
 async function change(id: string, edit: (entry?: Entry) => Entry): Promise<Entry> {
