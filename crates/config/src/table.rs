@@ -153,9 +153,11 @@ pub fn nearest(name: &str) -> Option<&'static str> {
 
 /// [`nearest`], as the whole setting.
 pub(super) fn nearest_setting(name: &str) -> Option<&'static Setting> {
-    // Some secrets can only be given in a file.
-    if let Some(file) = SETTINGS.iter().find(|setting| setting.name.strip_suffix("_FILE") == Some(name)) {
-        return Some(file);
+    // Some secrets can only be given in a file, and people write out a word that a name abbreviates.
+    let is_file = |setting: &&Setting| setting.name.strip_suffix("_FILE") == Some(name);
+    let is_written_out = |setting: &&Setting| name.strip_prefix(setting.name).is_some_and(|rest| !rest.contains('_'));
+    if let Some(meant) = SETTINGS.iter().copied().find(|setting| is_file(setting) || is_written_out(setting)) {
+        return Some(meant);
     }
     let similarity = |setting: &&Setting| strsim::normalized_damerau_levenshtein(name, setting.name);
     let nearest = SETTINGS.iter().copied().max_by(|one, other| similarity(one).total_cmp(&similarity(other)))?;
