@@ -54,9 +54,9 @@ pub fn start(
     let instance = instance(config, secret, &cluster.me.node, &relay_id)?;
     let identity = format!("{}/{}/{instance}", config.cluster.cluster_id, config.cluster.region);
     let compared = Config::clone(config);
-    let tokens = keys.tokens;
     let settings = FederationSettings {
         instance,
+        tokens: keys.tokens,
         outbound: config.outbound(),
         agreements: Arc::new(move || agreements::current(&compared, &keys, &identity)),
         config: config.federation.clone(),
@@ -67,7 +67,7 @@ pub fn start(
         capacity: capacity(membership.clone()),
     };
     supervisor.spawn_quiet_until_stopped(settings.auth.clone().publish_key(membership.clone()));
-    Ok(Federation::start_with(tokens, settings, cluster, records, port, metrics, supervisor))
+    Ok(Federation::start(settings, cluster, records, port, metrics, supervisor))
 }
 
 /// Returns what tells this cluster from others if its operator has named neither it nor its region. The nodes of a

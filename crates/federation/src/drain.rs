@@ -157,6 +157,7 @@ pub mod tests {
             instance: String::new(),
             outbound: waystation_outbound::Outbound::direct(rustls::RootCertStore::empty()),
             agreements: Arc::new(Vec::new),
+            tokens: crate::Tokens::Unsaid,
             capacity: Arc::new(Capacity::default),
         };
         Federation::start(settings, &cluster, records, TcpSocket::new_v4().unwrap(), metrics, &supervisor)

@@ -143,6 +143,8 @@ pub struct FederationSettings {
     pub outbound: Outbound,
     /// Returns the settings and keys on which other regions should agree.
     pub agreements: Arc<dyn Fn() -> Vec<Agreement> + Send + Sync>,
+    /// Whether this node's clients need tokens.
+    pub tokens: Tokens,
     /// How clusters authenticate to each other.
     pub auth: ClusterAuth,
     /// Returns how much this cluster stores now.
@@ -156,7 +158,6 @@ pub struct Federation {
 }
 
 struct Inner {
-    tokens: Tokens,
     settings: FederationSettings,
     cluster: Cluster,
     /// The port for other clusters, until it opens.
@@ -187,8 +188,7 @@ impl Federation {
     /// Opens links to the configured clusters, and registers as the services' client for other clusters. `port` is
     /// bound, and accepts callers after [`Federation::open`].
     #[must_use]
-    pub fn start_with(
-        tokens: Tokens,
+    pub fn start(
         settings: FederationSettings,
         cluster: &Cluster,
         records: Arc<dyn Records>,
@@ -197,7 +197,6 @@ impl Federation {
         supervisor: &Supervisor,
     ) -> Self {
         let inner = Arc::new(Inner {
-            tokens,
             inbound: Arc::new(Inbound::new()),
             tunnels: Tunnels::default(),
             deciding: Mutex::default(),
@@ -224,18 +223,6 @@ impl Federation {
             this.call(url, false);
         }
         this
-    }
-
-    #[cfg(test)]
-    fn start(
-        settings: FederationSettings,
-        cluster: &Cluster,
-        records: Arc<dyn Records>,
-        port: TcpSocket,
-        metrics: &Arc<Metrics>,
-        supervisor: &Supervisor,
-    ) -> Self {
-        Self::start_with(Tokens::Unsaid, settings, cluster, records, port, metrics, supervisor)
     }
 
     /// Opens the port for other clusters. Called once this node has joined its own: before that it does not know the
@@ -272,7 +259,7 @@ impl Inner {
             public_url: settings.config.public_url.clone().unwrap_or_default(),
             instance: settings.instance.clone(),
             members: vec![identity::digest(&self.cluster.me)],
-            tokens_since_ms: self.tokens.since().map(|since| since.0),
+            tokens_since_ms: settings.tokens.since().map(|since| since.0),
             ..Hello::default()
         }
     }

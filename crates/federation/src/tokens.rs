@@ -59,7 +59,7 @@ impl Inner {
     /// Checks that this node would not open the region of an authenticated hello to strangers.
     pub(super) fn check_tokens(&self, side: Side, hello: &Hello) -> Result<(), Rejected> {
         let Some(since) = hello.tokens_since_ms.map(Millis) else { return Ok(()) };
-        if self.tokens != Tokens::Unsaid || self.is_own(hello) {
+        if self.settings.tokens != Tokens::Unsaid || self.is_own(hello) {
             return Ok(());
         }
         // A caller need not be listed, and must not be able to stop this node.
@@ -82,7 +82,7 @@ impl Inner {
     pub(super) fn check_tokens_in_report(&self, cluster: &FederatedCluster, report: &Report) {
         let is_closed = report.agreements.iter().any(|(name, value)| name.ends_with(ADMISSION) && value == "true");
         if is_closed
-            && self.tokens == Tokens::Unsaid
+            && self.settings.tokens == Tokens::Unsaid
             && let Some(hello) = cluster.hello().filter(|hello| hello.tokens_since_ms.is_none())
         {
             self.note_closed(&hello, Millis(0));
