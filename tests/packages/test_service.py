@@ -6,7 +6,6 @@ import subprocess
 import pytest
 
 from tests.harness.until import until
-from tests.packages.documentation import example
 from tests.packages.machine import SETTINGS, Machine
 
 CREDENTIALS = "/run/credentials/waystation.service"
