@@ -13,10 +13,7 @@ use waystation_domain::ids::{NodeRun, RequestId};
 
 use super::frames;
 use super::state::AnswerVerdict;
-use super::vaults::Vaults;
-
-/// Most stray answers that are offered at a time. See [`AnswerVerdict::Stray`].
-pub const MAX_STRAYS: u32 = 256;
+use super::vaults::{MAX_STRAYS, Vaults};
 
 /// How long an answer is offered again while some do not reply: until a dead node has left the view.
 pub const OFFER_TIMEOUT: Duration = Duration::from_secs(4);

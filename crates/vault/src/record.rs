@@ -152,8 +152,8 @@ pub struct Record {
     /// Whether the request came from another cluster and no agent of this one has sent it. Such a request is never sent
     /// to another cluster, nor back.
     pub from_federation: bool,
-    /// The other clusters that were sent the request and have not refused it, oldest first. Their answers are accepted
-    /// wherever the vault is now. See [`MAX_CLUSTERS`].
+    /// The other clusters that were sent the request, oldest first. Their answers and tickets are accepted wherever the
+    /// vault is now, and after a refusal too, which may concern an earlier attempt. See [`MAX_CLUSTERS`].
     pub sent_to_clusters: Vec<ClusterName>,
     /// Whether its agent has been told that it is accepted.
     pub accepted: bool,

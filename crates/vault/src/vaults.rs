@@ -22,7 +22,6 @@ use waystation_wire::dcp::envelope::RecordId;
 
 use super::context::ServiceContext;
 use super::limit::VaultLimit;
-use super::offers::MAX_STRAYS;
 use super::pairing::Push;
 use super::record::{NewRequest, OVERHEAD, Submitter};
 use super::refusal::Refusal;
@@ -33,6 +32,9 @@ pub const SHARDS: usize = 64;
 
 /// Most vaults that a node keeps state for at once, connected or not.
 const MAX_VAULTS: usize = 2_000_000;
+
+/// Most stray answers that are offered to other nodes at a time.
+pub const MAX_STRAYS: u32 = 256;
 
 pub struct Vaults {
     pub context: Arc<ServiceContext>,

@@ -1,14 +1,19 @@
 //! Recalls the requests of a link between clusters that is about to end, because the node at either end drains.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use tokio::time::Instant;
 
 use crate::frames;
 use crate::service::Parts;
+use crate::vaults::Vaults;
 use waystation_cluster::federation_api::Caller;
 use waystation_cluster::proto::{Done, Find, frame::Body, reply};
 use waystation_cluster::remote::Remote;
+use waystation_domain::ids::{RequestId, VaultId};
+use waystation_wire::dcp::envelope::RecordId;
 
 use super::Federation;
 
@@ -31,31 +36,43 @@ impl Parts {
     pub(super) fn receive_recall(&self, caller: Caller, ask: u64) {
         let from = Remote::Caller(caller);
         let names = self.context.federation.callers.lock().disconnected(caller);
-        let mut recalls = Vec::new();
+        let mut requests = Vec::new();
         for vault in &names {
-            let requests = self.vaults.with_known(vault.as_str(), |state, _| state.requests_of(&from));
-            for (request, id, home) in requests.unwrap_or_default() {
-                let vaults = self.vaults.clone();
-                let vault = vault.clone();
-                let from = from.clone();
-                recalls.push(async move {
-                    if let Some(home) = home {
-                        let recall = Body::Find(Find { recall: true, ..frames::find(&vault, &request, id) });
-                        // A home that does not reply keeps the tickets, as if the link had broken.
-                        let _ = vaults.context.cluster.links.ask(&home, recall, HOME_TIMEOUT).await;
-                    }
-                    vaults
-                        .with_known(vault.as_str(), |state, context| state.handle_recall(&from, &request, id, context));
-                });
-            }
+            let found = self.vaults.with_known(vault.as_str(), |state, _| state.requests_of(&from));
+            requests.extend(found.into_iter().flatten().map(|(request, id)| (vault.clone(), request, id)));
         }
         let vaults = self.vaults.clone();
         self.context.spawn(async move {
-            join_all(recalls).await;
+            join_all(requests.iter().map(|(vault, request, id)| vaults.give_back(&from, vault, request, *id))).await;
             for vault in names {
                 vaults.with_known(vault.as_str(), |state, context| state.handle_node_lost(&from, context));
             }
             vaults.context.federation.reply(caller, ask, reply::Body::Done(Done::default()));
         });
+    }
+}
+
+impl Vaults {
+    /// Fetches the tickets of a request from its home, and returns them to `caller`. The vault may move meanwhile, above
+    /// all if this node drains, so the request is given back only while it is at the node that was asked last.
+    async fn give_back(self: &Arc<Self>, caller: &Remote, vault: &VaultId, request: &RequestId, id: RecordId) {
+        let deadline = Instant::now() + HOME_TIMEOUT;
+        let mut asked = None;
+        loop {
+            let home = self.with_known(vault.as_str(), |state, context| {
+                let home = state.sent_on_for(caller, request, id);
+                let home = home.filter(|home| Some(home) != asked.as_ref() && Instant::now() < deadline);
+                if home.is_none() {
+                    state.handle_recall(caller, request, id, context);
+                }
+                home
+            });
+            let Some(home) = home.flatten() else { return };
+            let recall = Body::Find(Find { recall: true, ..frames::find(vault, request, id) });
+            let left = deadline.saturating_duration_since(Instant::now());
+            // A home that does not reply keeps the tickets, as if the link had broken.
+            let _ = self.context.cluster.links.ask(&home, recall, left).await;
+            asked = Some(home);
+        }
     }
 }

@@ -65,8 +65,10 @@ impl VaultState {
         tickets: &Tickets,
         context: &mut Context<'_>,
     ) {
-        let Some(record) = self.records.get_mut(request, id).filter(|record| record.is_open()) else { return };
-        if record.tickets.merge(tickets) {
+        let Some(record) = self.records.get_mut(request, id) else {
+            return self.send_on_tickets(request, id, tickets, context);
+        };
+        if record.is_open() && record.tickets.merge(tickets) {
             match record.location.clone() {
                 Location::Local(None) => self.admit(request, id, context),
                 Location::Remote(node) if node != *from => self.send_to(request, id, node, context),

@@ -112,8 +112,7 @@ impl VaultState {
         matches!(remote, Remote::Cluster(_)) && self.federation_lookup.found_at.plus(FEDERATION_ROUTE_TTL) <= now
     }
 
-    /// Whether the request was sent to that cluster and not refused there. Messages of other clusters about it are
-    /// ignored.
+    /// Whether the request was sent to that cluster. Messages of other clusters about it are ignored.
     pub fn was_sent_to(&self, request: &RequestId, id: RecordId, cluster: &ClusterName) -> bool {
         self.records.get(request, id).is_some_and(|record| record.sent_to_clusters.contains(cluster))
     }

@@ -76,6 +76,7 @@ impl VaultState {
             self.send_to(request, id, node.clone(), context);
         }
         if is_foreign && let Some(mut record) = self.remove(request, id, context) {
+            self.former_origins.remember(&record, context.monotonic);
             if accepted {
                 record.replicas.retain(|replica| replica != node);
                 if record.has_origin(node) {

@@ -30,6 +30,7 @@
 mod at_most_once;
 mod federation;
 mod handover;
+mod late_tickets;
 mod moves;
 mod outcomes;
 mod recall;
@@ -235,6 +236,7 @@ pub struct VaultState {
     records: records::Records,
     /// No request has both a record and a tombstone.
     tombstones: records::Records,
+    former_origins: late_tickets::FormerOrigins,
     open: usize,
     /// No open record expires before this time, by the wall clock.
     next_expiry: Millis,
@@ -271,6 +273,7 @@ impl VaultState {
             timers: 0,
             records: records::Records::default(),
             tombstones: records::Records::default(),
+            former_origins: late_tickets::FormerOrigins::default(),
             open: 0,
             next_expiry: Millis(u64::MAX),
             last_order: 0,

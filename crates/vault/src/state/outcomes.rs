@@ -97,10 +97,13 @@ impl VaultState {
         let Some(id) = frames::id_from(refused.record_id.as_ref()) else { return };
         let tickets = Tickets::decode(refused.tickets.as_ref());
         self.refute_tombstone(&request, id, &tickets, context);
-        let Some(record) = self.records.get_mut(&request, id) else { return };
-        if let Remote::Cluster(from) = from {
-            record.sent_to_clusters.retain(|cluster| cluster != from);
-        }
+        let Some(record) = self.records.get_mut(&request, id) else {
+            // Other refusals only show their tickets, to several nodes.
+            if frames::may_reroute(refused.reason()) {
+                self.send_on_tickets(&request, id, &tickets, context);
+            }
+            return;
+        };
         if !record.is_open() {
             return;
         }

@@ -10,13 +10,15 @@ use waystation_wire::dcp::envelope::RecordId;
 use super::{Context, Effect, VaultState};
 
 impl VaultState {
-    /// The open requests for which only `caller` waits, each with the node to which it was sent on, if any.
-    pub fn requests_of(&self, caller: &Remote) -> Vec<(RequestId, RecordId, Option<NodeRun>)> {
-        let with_node = |record: &Record| {
-            let node = if let Location::Remote(Remote::Node(node)) = &record.location { Some(node) } else { None };
-            (record.request.clone(), record.id, node.cloned())
-        };
-        self.records.iter().filter(|record| is_only_for(record, caller)).map(with_node).collect()
+    /// The open requests for which `caller` waits.
+    pub fn requests_of(&self, caller: &Remote) -> Vec<(RequestId, RecordId)> {
+        self.open_requests(|record| record.has_origin(caller) || record.replicas.contains(caller))
+    }
+
+    /// The node to which a request was sent on, if only `caller` waits for it. Of several, the last gets the tickets.
+    pub fn sent_on_for(&self, caller: &Remote, request: &RequestId, id: RecordId) -> Option<NodeRun> {
+        let record = self.records.get(request, id).filter(|record| is_only_for(record, caller))?;
+        if let Location::Remote(Remote::Node(node)) = &record.location { Some(node.clone()) } else { None }
     }
 
     /// The node or calling cluster `from` stops waiting for a request. Unless others wait too, it gets the unused

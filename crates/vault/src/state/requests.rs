@@ -171,6 +171,7 @@ impl VaultState {
     /// Removes a request, and tells its origin and its replicas to look for the vault elsewhere.
     pub(super) fn return_to_origin(&mut self, request: &RequestId, id: RecordId, context: &mut Context<'_>) {
         if let Some(mut record) = self.remove(request, id, context) {
+            self.former_origins.remember(&record, context.monotonic);
             send_refusals(&mut record, context, |_, tickets| frames::not_here(&self.vault, request, id, tickets));
         }
     }

@@ -15,10 +15,14 @@ const CALLER: Remote = Remote::Caller(Caller(1));
 /// A node to which a calling cluster has sent the request `r1` to sign.
 fn receive(node: &mut Node, agent: &Agent) -> Vec<Effect> {
     let record = Record::new(agent.request_to_sign("r1"), START);
-    let Body::Deliver(mut deliver) = frames::deliver(&VAULT.into(), &record, &record.tickets) else { unreachable!() };
+    receive_from(&CALLER, node, &record, &record.tickets)
+}
+
+fn receive_from(caller: &Remote, node: &mut Node, record: &Record, tickets: &Tickets) -> Vec<Effect> {
+    let Body::Deliver(mut deliver) = frames::deliver(&VAULT.into(), record, tickets) else { unreachable!() };
     deliver.crossings = 1;
-    let received = frames::record_from(*deliver, &CALLER).unwrap();
-    node.call(|state, context| state.handle_federated_request(&CALLER, received, context))
+    let received = frames::record_from(*deliver, caller).unwrap();
+    node.call(|state, context| state.handle_federated_request(caller, received, context))
 }
 
 fn recall(node: &mut Node, agent: &Agent) -> Vec<Effect> {
@@ -47,6 +51,20 @@ fn a_request_that_still_looks_for_its_vault_goes_back_with_its_ticket() {
 }
 
 #[test]
+fn of_two_callers_that_wait_for_a_request_the_last_gets_its_ticket() {
+    let mut node = Node::new(0);
+    let agent = Agent::new(1);
+    let second = Remote::Caller(Caller(2));
+    let record = Record::new(agent.request_to_sign("r1"), START);
+    receive_from(&CALLER, &mut node, &record, &record.tickets);
+    receive_from(&second, &mut node, &record, &record.tickets.copy());
+    assert_eq!(node.state.requests_of(&second).len(), 1);
+    assert!(recall(&mut node, &agent).is_empty());
+    let effects = node.call(|state, context| state.handle_recall(&second, &record.request, record.id, context));
+    assert!(returns_ticket(&effects, &second));
+}
+
+#[test]
 fn the_answer_to_a_recalled_request_is_offered_to_the_other_clusters() {
     let Pair { mut home, vault, agent, .. } = Pair::new();
     receive(&mut home, &agent);
@@ -68,4 +86,19 @@ fn a_node_that_leaves_takes_no_ticket_and_sends_none_that_could_come_back() {
     pair.origin.leaving = true;
     let effects = pair.origin.submit(pair.agent.request_to_sign("r2"));
     assert!(!effects.iter().any(|effect| matches!(effect, Effect::SendFrame(..))), "{effects:?}");
+}
+
+#[test]
+fn a_ticket_follows_a_request_that_has_gone_back_without_it() {
+    let mut node = Node::new(0);
+    let agent = Agent::new(1);
+    receive(&mut node, &agent);
+    let Some(Effect::SendFrame(_, deliver)) = node.located(at(1, 1)).pop() else { panic!("nothing was sent") };
+    let id = agent.id("r1");
+    let given_back = node.call(|state, context| state.return_to_origin(&"r1".into(), id, context));
+    assert!(!returns_ticket(&given_back, &CALLER));
+    let mut former_home = Node::new(1);
+    let refused = former_home.call(handle_frame(&remote(0), deliver));
+    let rest: Vec<_> = carry(&mut [&mut node, &mut former_home], 1, refused).into_iter().map(|(_, one)| one).collect();
+    assert!(returns_ticket(&rest, &CALLER), "{rest:?}");
 }
