@@ -104,9 +104,7 @@ fn describe_replaced(replaced: &Path) {
     say!("the former store, ids and keys are in {}: delete it once the node serves", replaced.display());
     match ReplacedStore::open(&store) {
         Ok(store) => {
-            say!(
-                "when the node starts, it adds the mail, acknowledgments, erasures, blocks and key bindings of that store"
-            );
+            say!("when the node starts, it adds that store's mail, acknowledgments, erasures, blocks and key bindings");
             if store.damage().is_some() {
                 say!("warning: parts of that store are damaged, and will be skipped");
             }

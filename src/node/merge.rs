@@ -1,9 +1,9 @@
-//! Merges a store that the node had before into its present one: its disk into a database, or a store that a restore has
-//! replaced into the backup.
+//! Merges a store that the node had before into its present one: its disk into a database, or a store that a restore
+//! has replaced into the backup.
 //!
 //! Everything follows the same rules as if another node had sent it. So a merge only adds, may be repeated after an
-//! error or a crash, and does no harm if the present store is the newer of the two. Records come before blobs, so that no
-//! blob arrives without the binding that keeps strangers from reading it, or despite a purge.
+//! error or a crash, and does no harm if the present store is the newer of the two. Records come before blobs, so that
+//! no blob arrives without the binding that keeps strangers from reading it, or despite a purge.
 
 use std::sync::Arc;
 

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use super::StartError;
 use super::load::REPORT_INTERVAL;
 use super::problems::admission;
+use super::restore::is_in_replaced_store;
 use super::stores::Stores;
 use waystation_cluster::membership::Membership;
 use waystation_config::{Config, Service};
@@ -60,6 +61,9 @@ impl RequiredTokens {
         }
         let store = if stores.database.is_some() { "its database or data directory" } else { "its data directory" };
         match first_time(&both).await {
+            Ok(None) if is_in_replaced_store(stores, &key()).await => {
+                Err(StartError::NoKey { reason: "the store that a restore has replaced has required them".to_owned() })
+            }
             Ok(None) => Ok(Self::Unsaid(OnceLock::new())),
             Ok(Some(_)) => Err(StartError::NoKey { reason: format!("{store} has required them") }),
             Err(error) => Err(StartError::TokensUnknown(error)),

@@ -84,8 +84,7 @@ impl Restore {
     /// Returns false if the store cannot be read. That does not stop the node, because it is the usual reason for a
     /// restore.
     async fn merge_replaced(&self, path: &Path) -> Result<bool, StoreError> {
-        let owned = path.to_owned();
-        let error = match spawn_blocking(move || ReplacedStore::open(&owned)).await.map_err(|_| StoreError::Stopped)? {
+        let error = match open(path).await {
             Err(error) => error,
             Ok(store) => match self.merge_once(path, &store).await {
                 Err(error) if store.has_failed() => error,
@@ -94,8 +93,8 @@ impl Restore {
         };
         tracing::warn!(
             %error, path = %path.display(),
-            "cannot read the store that the restore has replaced, so its mail since the backup is missing: unless other \
-             nodes or regions know them, repeat the erasures, blocks and releases since then"
+            "cannot read the store that the restore has replaced, so its mail since the backup is missing: unless \
+             other nodes or regions know them, repeat the erasures, blocks and releases since then"
         );
         Ok(false)
     }
@@ -127,7 +126,7 @@ impl Restore {
         }
         let marks = marks.into_iter().map(|key| Write::Put { key, record: Record::lasting("") }).collect();
         records.apply(marks, time::now()).await.map(drop)?;
-        tracing::info!(path = %path.display(), blobs = blobs.into_inner(), "merged a store that a restore has replaced");
+        tracing::info!(path = %path.display(), blobs = blobs.into_inner(), "merged the replaced store");
         Ok(())
     }
 
@@ -162,6 +161,23 @@ impl Restore {
         }
         Ok(())
     }
+}
+
+/// Whether a store that the node is about to merge has a record with this key. One that cannot be read has none.
+pub async fn is_in_replaced_store(stores: &Stores, key: &[u8]) -> bool {
+    for path in &stores.replaced {
+        if let Ok(store) = open(path).await
+            && store.get(key, time::now()).await.is_ok_and(|record| record.is_some())
+        {
+            return true;
+        }
+    }
+    false
+}
+
+async fn open(path: &Path) -> Result<ReplacedStore, StoreError> {
+    let path = path.to_owned();
+    spawn_blocking(move || ReplacedStore::open(&path)).await.map_err(|_| StoreError::Stopped)?
 }
 
 async fn has_saved(records: &dyn Records, prefix: &[u8]) -> Result<bool, StoreError> {

@@ -1,8 +1,8 @@
 //! Misses the regions that hold blobs of this cluster, and that this node does not list: after a restart that has
 //! forgotten `peers add` or the settings for federation, and after `peers remove`.
 //!
-//! A client may read at any node, so each node gossips to which regions its store has offloaded blobs. A line has the URL
-//! of a region, and its identity if that is known, because another node may list the region under another URL.
+//! A client may read at any node, so each node gossips to which regions its store has offloaded blobs. A line has the
+//! URL of a region, and its identity if that is known, because another node may list the region under another URL.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! A restore only adds: the node keeps what the replaced store has, and the cluster misses the stores that were left out.
+//! A restore only adds: the node keeps what the replaced store has, and the cluster misses what was left out.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -97,7 +97,7 @@ async fn mail_and_acknowledgments_since_the_backup_are_kept_whatever_the_quota()
     store(node.public, "wednesday").await;
     node.stop().await;
 
-    assert!(monday.restore(data.path()).contains("it adds the mail"));
+    assert!(monday.restore(data.path()).contains("it adds that store's mail"));
     let settings = [&on_disk(data.path())[..], &[("RELAY_MAX_BLOBS_PER_USER", "1")]].concat();
     let node = TestNode::named("node", "restored", "", &settings).await;
     assert_eq!(backlog(node.public).await, ["monday", "tuesday", "wednesday", "complete"]);
@@ -204,6 +204,20 @@ async fn blobs_that_have_moved_here_since_the_backup_are_kept_and_are_no_loss() 
     let refused = run(node.node().admin, &["dismiss", "restored"]).await;
     assert!(String::from_utf8_lossy(&refused.stderr).contains("has lost no data"), "{refused:?}");
     backlog_becomes(nodes[0].public, &["moved", "complete"]).await;
+}
+
+#[tokio::test]
+async fn a_backup_from_before_tokens_does_not_open_the_later_mail_to_strangers() {
+    let data = TempDir::new().unwrap();
+    let node = start(data.path()).await;
+    let monday = Archive::of(node.node().admin).await;
+    node.stop().await;
+    let secret = [("RELAY_AUTH_SECRET", "the secret with which this test signs its tokens")];
+    TestNode::named("node", "restored", "", &[&on_disk(data.path())[..], &secret].concat()).await.stop().await;
+    monday.restore(data.path());
+    let mut node = Process::launch_with_log(&on_disk(data.path()));
+    node.logged("the store that a restore has replaced has required them").await;
+    assert_eq!(node.ended().await.code(), Some(64));
 }
 
 /// Backs up two nodes with a blob each, and loses their disks.

@@ -1,9 +1,9 @@
 //! Carries a node's ledger of the cluster's stores through a backup, so that a cluster which is rebuilt from backups
 //! misses the stores that were left out.
 //!
-//! The ledger is text: a heading with the cluster's id, and lines that each begin with the id of a node. The node merges
-//! lines about the same thing, so two ledgers can simply be joined. The copy lies among the files of the store, because
-//! release 0.6.0 refuses an archive with an unknown file at its top.
+//! The ledger is text: a heading with the cluster's id, and lines that each begin with the id of a node. The node
+//! merges lines about the same thing, so two ledgers can simply be joined. The copy lies among the files of the store,
+//! because release 0.6.0 refuses an archive with an unknown file at its top.
 
 use std::fs;
 use std::io;

@@ -84,6 +84,18 @@ impl Database {
     ) -> Result<(), StoreError> {
         let mut options = ReadOptions::default();
         options.fill_cache(fills_cache);
+        self.iterate_with(options, family, from, upper_bound, visit)
+    }
+
+    /// The same with these options.
+    pub(super) fn iterate_with(
+        &self,
+        mut options: ReadOptions,
+        family: Family,
+        from: &[u8],
+        upper_bound: Option<&[u8]>,
+        visit: &mut SeekingVisit<'_>,
+    ) -> Result<(), StoreError> {
         if let Some(upper_bound) = upper_bound {
             options.set_iterate_upper_bound(upper_bound);
         }

@@ -3,6 +3,7 @@
 use std::sync::OnceLock;
 
 use bytes::Bytes;
+use rocksdb::{ReadOptions, ReadTier};
 
 use super::database::Database;
 use crate::StoreError;
@@ -27,6 +28,24 @@ impl Salvage {
         }
         self.damage.get_or_init(|| error);
         Ok(())
+    }
+
+    /// Scans only the entries from the write-ahead logs, which no damage to a sorted file affects. Returns whether
+    /// `visit` has ended the scan.
+    fn scan_logs(
+        &self,
+        family: Family,
+        from: &[u8],
+        upper_bound: Option<&[u8]>,
+        visit: &mut SeekingVisit<'_>,
+    ) -> Result<bool, StoreError> {
+        let mut options = ReadOptions::default();
+        options.set_read_tier(ReadTier::Memtable);
+        let mut has_ended = false;
+        self.database.iterate_with(options, family, from, upper_bound, &mut |key, value| {
+            visit(key, value).inspect(|next| has_ended = matches!(next, Next::End))
+        })?;
+        Ok(has_ended)
     }
 }
 
@@ -55,7 +74,10 @@ impl Scan for Salvage {
             });
             let Err(error) = scanned else { break };
             self.skip(error)?;
-            start = first_readable(&unread, is_readable);
+            start = first_readable(&unread, is_readable).filter(|key| upper_bound.is_none_or(|end| key[..] < *end));
+            if self.scan_logs(family, &unread, start.as_deref().or(upper_bound), visit)? {
+                break;
+            }
         }
         Ok(())
     }

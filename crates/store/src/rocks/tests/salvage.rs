@@ -14,7 +14,7 @@ use waystation_domain::mailbox::MessageKey;
 /// Enough blobs for several blocks in each sorted file.
 const FLUSHED: usize = 1000;
 
-/// A closed store with many blobs in its sorted files, and two more in its log. Also returns the sorted file of `family`.
+/// A closed store with many blobs in its sorted files and two in its log, and the sorted file of `family`.
 async fn store(family: Family) -> (TempDir, PathBuf) {
     let directory = TempDir::new().unwrap();
     let store = RocksStore::open(directory.path()).unwrap();
@@ -66,10 +66,14 @@ async fn a_damaged_block_costs_only_its_own_entries() {
 }
 
 #[tokio::test]
-async fn the_log_is_read_although_a_sorted_file_is_missing() {
-    let (directory, file) = store(Family::Blobs).await;
-    fs::remove_file(file).unwrap();
-    assert_eq!(salvaged(&directory).await, [message(FLUSHED), message(FLUSHED + 1)]);
+async fn the_log_is_read_although_a_sorted_file_is_missing_or_cut_short() {
+    for family in [Family::BlobsByAge, Family::Messages, Family::Blobs] {
+        let (directory, file) = store(family).await;
+        fs::write(&file, "cut").unwrap();
+        assert_eq!(salvaged(&directory).await, [message(FLUSHED), message(FLUSHED + 1)], "{family:?}");
+        fs::remove_file(file).unwrap();
+        assert_eq!(salvaged(&directory).await, [message(FLUSHED), message(FLUSHED + 1)], "{family:?}");
+    }
 }
 
 #[tokio::test]
