@@ -172,7 +172,7 @@ release-test: ## test the release steps against a local registry (needs root)
 	tests/release/run.sh
 
 ##@ Long tests and benchmarks
-.PHONY: simulate nemesis stops disasters soak crowd overload fill upgrade client-upgrade image-test fuzz performance users-bench bench client-bench attachment-bench
+.PHONY: simulate nemesis stops disasters soak crowd overload fill upgrade client-upgrade image-test fuzz performance users-bench traffic-bench bench client-bench attachment-bench
 
 simulate: compilers ## search clusters in simulated time for faults, or replay SEED (see crates/simulation/README.md)
 	cargo run --profile simulation -p waystation-simulation --example simulate -- \
@@ -225,6 +225,9 @@ performance: $(OPTIMISED) ## measure the figures of docs/performance.md and writ
 
 users-bench: $(OPTIMISED) ## compare the CPU time of admin inspect among few and many users (USERS_OPTIONS)
 	$(WITH_OPTIMISED) $(PYTHON) tests.performance.users $(USERS_OPTIONS)
+
+traffic-bench: ## count the bytes of idle clients and of small readings
+	$(PYTHON) tests.performance.traffic "$$(scripts/tools/binary.sh)"
 
 bench: $(OPTIMISED) ## run one of the benchmarks in benches/ (BENCH)
 	$(WITH_OPTIMISED) cargo bench -p waystation-benches --all-features --bench $(BENCH)
