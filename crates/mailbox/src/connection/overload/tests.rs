@@ -35,11 +35,11 @@ fn frame(payload: &Value) -> bytes::Bytes {
 }
 
 fn blob(chain: &str) -> bytes::Bytes {
-    frame(&json!({"type": "EncryptedUpdate", "recipient_id": "r", "ciphertext": [1], "chain": chain}))
+    frame(&json!({"type": "EncryptedUpdate", "recipient_id": "b".repeat(64), "ciphertext": [1], "chain": chain}))
 }
 
 fn multicast() -> bytes::Bytes {
-    let recipients = json!([{"recipient_id": "r", "message_id": "copy", "chain": "start"}]);
+    let recipients = json!([{"recipient_id": "b".repeat(64), "message_id": "copy", "chain": "start"}]);
     frame(&json!({"type": "MulticastUpdate", "prefix_bytes": 0, "recipients": recipients, "ciphertext": [1]}))
 }
 
