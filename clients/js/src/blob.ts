@@ -7,7 +7,7 @@
  */
 
 import { bytesToHex, concatBytes, createView, equalBytes, hexToBytes, randomBytes } from "@noble/ciphers/utils.js";
-import { KEY_BYTES, NONCE_BYTES, primitives } from "./crypto/index.js";
+import { KEY_BYTES, NONCE_BYTES, primitives, TAG_BYTES } from "./crypto/index.js";
 import { InvalidData } from "./errors.js";
 import { BOX_OVERHEAD, type Identity } from "./identity.js";
 import type { Position } from "./numbering.js";
@@ -93,8 +93,7 @@ export function openChunk(identity: Identity, blob: Uint8Array): ReceivedChunk {
   }
   if (from && version > 1) {
     const prefix = tryUnbox(identity, from, blob.subarray(BOX_AT, PREFIX_BYTES));
-    if (version === 2 && prefix && prefix[0]! <= KIND.pointer) {
-      if (blob.length < PREFIX_BYTES) throw new InvalidData("it is cut short");
+    if (version === 2 && blob.length >= PREFIX_BYTES + TAG_BYTES && prefix && prefix[0]! <= KIND.pointer) {
       return openShared(identity, from, prefix, blob.subarray(PREFIX_BYTES));
     }
     if (prefix ?? tryUnbox(identity, from, blob.subarray(BOX_AT))) throw new LaterFormat(from);

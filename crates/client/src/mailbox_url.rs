@@ -32,7 +32,7 @@ impl FromStr for MailboxUrl {
     type Err = NotAMailboxUrl;
 
     fn from_str(text: &str) -> Result<Self, NotAMailboxUrl> {
-        let (relay, key) = match text.split_once('#') {
+        let (relay, key) = match text.trim().split_once('#') {
             Some((relay, key)) => (relay, Some(read(key).ok_or(NotAMailboxUrl::Key)?)),
             None => (text, None),
         };

@@ -1,4 +1,5 @@
-//! The URL of a relay, parsed as shipped DCP clients do.
+//! The URL of a relay, parsed as shipped DCP clients do. The JavaScript library reads it alike, and the test vectors
+//! record how. It has the platform's parser, which would add tables of Unicode to every program here.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,8 +10,8 @@ pub enum NotAUrl {
     /// The scheme is missing or unknown.
     #[error("must begin with ws://, wss://, http:// or https://")]
     Scheme,
-    /// The host is missing.
-    #[error("must name a host, as in ws://127.0.0.1:8080")]
+    /// The host is missing, or is not ASCII.
+    #[error("must name a host, as in ws://127.0.0.1:8080; write an international name in its form with xn--")]
     Host,
     /// The URL has a user name or a password, which no relay asks for.
     #[error("must not have a user name or password")]
@@ -26,7 +27,7 @@ pub struct RelayUrl {
     is_tls: bool,
     authority: String,
     prefix: String,
-    /// The query with the token for a relay that asks for one. Reports leave it out.
+    /// The query without its `?`. It may have a token, so reports leave it out.
     query: String,
 }
 
@@ -34,19 +35,25 @@ impl RelayUrl {
     /// The WebSocket URL for vaults.
     #[must_use]
     pub fn vault(&self) -> String {
-        format!("{self}/ws{}", self.query)
+        format!("{self}/ws{}", self.token_query())
     }
 
     /// The WebSocket URL for agents.
     #[must_use]
     pub fn agent(&self) -> String {
-        format!("{self}/ws-client{}", self.query)
+        format!("{self}/ws-client{}", self.token_query())
     }
 
-    /// The WebSocket URL for mailbox clients; any path that is not another route serves them.
+    /// The WebSocket URL for mailbox clients; any path that is not another route serves them. It keeps the whole
+    /// query, by which a proxy may choose the relay.
     #[must_use]
     pub fn mailbox(&self) -> String {
-        format!("{self}/{}", self.query)
+        if self.query.is_empty() { format!("{self}/") } else { format!("{self}/?{}", self.query) }
+    }
+
+    fn token_query(&self) -> String {
+        let token = self.query.split('&').find(|pair| pair.starts_with("access_token="));
+        token.map(|pair| format!("?{pair}")).unwrap_or_default()
     }
 
     /// Whether the URL begins with `wss://` or `https://`.
@@ -70,6 +77,43 @@ fn port_of(authority: &str) -> Option<&str> {
     authority.rsplit(']').next()?.split_once(':').map(|(_, port)| port)
 }
 
+/// Returns the host in lower case, with its port unless that is the scheme's own.
+fn normal_authority(authority: &str, is_tls: bool) -> Result<String, NotAUrl> {
+    if authority.contains('@') {
+        return Err(NotAUrl::Credentials);
+    }
+    let port = port_of(authority);
+    let host = authority[..authority.len() - port.map_or(0, |port| port.len() + 1)].to_ascii_lowercase();
+    if host.is_empty() || !host.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err(NotAUrl::Host);
+    }
+    let Some(port) = port.filter(|port| !port.is_empty()) else { return Ok(host) };
+    let number: u16 = port.parse().ok().filter(|_| !port.starts_with('+')).ok_or(NotAUrl::Port)?;
+    let default = if is_tls { 443 } else { 80 };
+    Ok(if number == default { host } else { format!("{host}:{number}") })
+}
+
+/// Resolves the segments `.` and `..` of a path, and escapes the others, as the URL Standard does.
+fn normal_path(path: &str) -> String {
+    let mut segments = Vec::new();
+    for segment in path.split(['/', '\\']).skip(1) {
+        match segment.to_ascii_lowercase().replace("%2e", ".").as_str() {
+            "." => {}
+            ".." => drop(segments.pop()),
+            _ => segments.push(format!("/{}", escaped(segment, b"\"<>^`{}"))),
+        }
+    }
+    segments.concat()
+}
+
+/// Percent-encodes the `reserved` bytes, and all that are not visible ASCII.
+fn escaped(text: &str, reserved: &[u8]) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_graphic() && !reserved.contains(&byte);
+    text.bytes()
+        .map(|byte| if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") })
+        .collect()
+}
+
 impl fmt::Display for RelayUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}://{}{}", if self.is_tls { "wss" } else { "ws" }, self.authority, self.prefix)
@@ -80,28 +124,24 @@ impl FromStr for RelayUrl {
     type Err = NotAUrl;
 
     fn from_str(text: &str) -> Result<Self, NotAUrl> {
-        let (scheme, rest) = text.split_once("://").ok_or(NotAUrl::Scheme)?;
+        let (scheme, rest) = text.trim().split_once("://").ok_or(NotAUrl::Scheme)?;
         let is_tls = match scheme.to_ascii_lowercase().as_str() {
             "ws" | "http" => false,
             "wss" | "https" => true,
             _ => return Err(NotAUrl::Scheme),
         };
-        let token = rest.split(['?', '&', '#']).skip(1).find(|pair| pair.starts_with("access_token="));
-        let query = token.map(|pair| format!("?{pair}")).unwrap_or_default();
-        let rest = rest.split(['?', '#']).next().unwrap_or(rest);
-        let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-        if authority.is_empty() || authority.starts_with(':') {
-            return Err(NotAUrl::Host);
-        }
-        if authority.contains('@') {
-            return Err(NotAUrl::Credentials);
-        }
-        if port_of(authority).is_some_and(|port| port.parse::<u16>().is_err()) {
-            return Err(NotAUrl::Port);
-        }
+        let rest = rest.split_once('#').map_or(rest, |(rest, _fragment)| rest);
+        let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let (authority, path) = rest.split_at(rest.find(['/', '\\']).unwrap_or(rest.len()));
+        let path = normal_path(path);
         let path = path.trim_end_matches('/');
         let path = path.strip_suffix("/ws-client").or_else(|| path.strip_suffix("/ws")).unwrap_or(path);
-        Ok(Self { is_tls, authority: authority.into(), prefix: path.trim_end_matches('/').into(), query })
+        Ok(Self {
+            is_tls,
+            authority: normal_authority(authority, is_tls)?,
+            prefix: path.trim_end_matches('/').into(),
+            query: escaped(query, b"\"<>'"),
+        })
     }
 }
 
@@ -116,7 +156,7 @@ mod tests {
         {
             let url: RelayUrl = text.parse().unwrap();
             assert_eq!((url.vault().as_str(), url.agent().as_str()), ("ws://h:1/ws", "ws://h:1/ws-client"), "{text}");
-            assert_eq!(url.mailbox(), "ws://h:1/", "{text}");
+            assert_eq!(url.to_string(), "ws://h:1", "{text}");
         }
     }
 

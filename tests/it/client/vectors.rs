@@ -1,11 +1,16 @@
-//! The keys and formats agree with `clients/js/vectors.json`, which the JavaScript library checks too.
+//! Keys, formats, URLs and proxies agree with `clients/js/vectors.json`, which the JavaScript library checks too.
+
+use std::sync::Arc;
 
 use hex::FromHex;
+use rustls::RootCertStore;
 use serde_json::Value;
+use waystation::client::mailbox_url::MailboxUrl;
 use waystation::client::{Identity, Pointer};
 use waystation::crypto::identity::BoxKey;
+use waystation::outbound::{Outbound, Proxy};
 use waystation::wire::attachment::ChunkSealer;
-use waystation::wire::blob::{self, PREFIX_BYTES, Sealer, SharedBody};
+use waystation::wire::blob::{self, PREFIX_BYTES, Sealer, SharedBody, Unreadable};
 use waystation::wire::vauchi::proof::Proof;
 
 fn vectors() -> Value {
@@ -72,8 +77,47 @@ fn blobs_of_both_formats() {
         assert_eq!(plaintext[..plaintext.len() - random_bytes], expected[..expected.len() - random_bytes]);
         assert!(random_bytes == 0 || sealed.len() == PREFIX_BYTES);
     }
-    for vector in vectors["invalid_blobs"].as_array().unwrap() {
-        assert!(blob::open(&bob, &bytes(&vector["blob"])).is_err(), "{}", vector["what"]);
+}
+
+#[test]
+fn blobs_that_are_deleted_as_unreadable_and_blobs_that_wait_for_a_later_version() {
+    let vectors = vectors();
+    let [_, bob] = identities(&vectors);
+    for (list, is_later) in [("invalid_blobs", false), ("later_blobs", true)] {
+        for vector in vectors[list].as_array().unwrap() {
+            let cause = blob::open(&bob, &bytes(&vector["blob"])).err();
+            assert_eq!(cause.map(|cause| cause == Unreadable::LaterFormat), Some(is_later), "{}", vector["what"]);
+        }
+    }
+}
+
+#[test]
+fn urls() {
+    for vector in vectors()["urls"].as_array().unwrap() {
+        let parsed = vector["url"].as_str().unwrap().parse::<MailboxUrl>();
+        assert_eq!(parsed.ok().map(|url| url.relay.mailbox()).as_deref(), vector["websocket"].as_str(), "{vector}");
+    }
+}
+
+#[test]
+fn proxies() {
+    for vector in vectors()["proxies"].as_array().unwrap() {
+        let variables = vector["environment"].as_object().unwrap().iter();
+        let environment = variables.map(|(name, value)| (name.clone(), value.as_str().unwrap().into())).collect();
+        let relay = vector["url"].as_str().unwrap().parse::<MailboxUrl>().unwrap().relay;
+        let scheme = if relay.is_tls() { "https" } else { "http" };
+        let uri = format!("{scheme}://{}", relay.authority()).parse().unwrap();
+
+        let outbound = Outbound::new(Arc::new(RootCertStore::empty()), &environment);
+        let proxy = outbound.proxy.as_deref().filter(|_| outbound.has_proxy_for(&uri)).map(Proxy::values);
+        let chosen = match proxy {
+            Some((url, ..)) => url.to_string(),
+            None if Proxy::is_unusable_for(&environment, &uri) => "unusable".to_owned(),
+            None => "none".to_owned(),
+        };
+        assert_eq!(vector["proxy"], chosen, "{vector}");
+        let authorization = proxy.and_then(|(_, authorization, _)| authorization);
+        assert_eq!(authorization, vector["authorization"].as_str().map(str::as_bytes), "{vector}");
     }
 }
 
