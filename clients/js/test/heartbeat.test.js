@@ -12,12 +12,13 @@ const HOUR_MS = 3_600_000;
 /** Connects a client to a node in memory, so that hours can pass. With `seesPings`, the socket is like that of `ws`. */
 async function startIdle(t, { seesPings = false } = {}) {
   const clock = fakeClock(t, Date.now());
-  const node = { pings: 0, isFrozen: false };
+  const node = { pings: 0, webSocketPings: 0, isFrozen: false };
   class Socket {
     OPEN = 1;
     readyState = 1;
     #bytes = 0;
     countBytesRead = seesPings ? () => (node.isFrozen ? this.#bytes : ++this.#bytes) : undefined;
+    ping = seesPings ? () => node.webSocketPings++ : undefined;
 
     constructor() {
       node.say = (id, payload, data) => this.onmessage({ data: encodeRequest(id, payload, data).buffer });
@@ -54,11 +55,11 @@ async function secondsToLeave({ clock, node, user }, afterwards) {
   return seconds;
 }
 
-for (const [platform, seesPings, seconds] of [["a browser", false, 161], ["Node", true, 77]]) {
+for (const [platform, seesPings, seconds] of [["a browser", false, 221], ["Node", true, 77]]) {
   test(`an idle client in ${platform} pings rarely, and leaves a frozen node within ${seconds} seconds`, async (t) => {
     const scene = await startIdle(t, { seesPings });
-    await scene.clock.tickAsync(10 * 145_000);
-    assert.equal(scene.node.pings, 10);
+    await scene.clock.tickAsync(10 * 205_000);
+    assert.deepEqual([scene.node.pings, scene.node.webSocketPings], seesPings ? [0, 10] : [10, 0]);
     assert.ok((await secondsToLeave(scene)) <= seconds);
   });
 }

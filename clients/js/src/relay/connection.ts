@@ -260,6 +260,12 @@ export class Connection {
     return this.#requests.some((request) => request.bytes > bytes + NEGLIGIBLE_BYTES);
   }
 
+  /** A WebSocket ping is half the size. It is enough where silence would show that its answer is missing. */
+  #keepAlive(): void {
+    if (this.#socket.countBytesRead && this.#socket.ping) this.#socket.ping();
+    else void this.ping();
+  }
+
   #watch(heartbeat: Heartbeat): void {
     const since = performance.now();
     const sinceByWall = Date.now();
@@ -272,7 +278,8 @@ export class Connection {
       this.watchdog.received((bytesRead ?? 0) - this.#bytesRead);
       this.#bytesRead = bytesRead ?? 0;
       if (this.#requests.length === 0) {
-        if (heartbeat.isDue(this.#phase === "backlog" || this.#caughtUp !== undefined)) void this.ping();
+        if (heartbeat.isProbeDue(this.#phase === "backlog" || this.#caughtUp !== undefined)) void this.ping();
+        else if (heartbeat.takeKeepAlive()) this.#keepAlive();
       } else if (this.watchdog.expiresAfter(elapsedMs, this.#phase === "backlog" || this.#hasCarriedChunk)) {
         this.end(new WaystationError("unresponsive", this.url));
       }

@@ -7,7 +7,9 @@
 
 const QUICK_MS = 10_000;
 /** This is just below a multiple of the relay's 30 seconds, so that it takes the place of one of the relay's pings. */
-const IDLE_MS = 145_000;
+const IDLE_MS = 205_000;
+/** The timers of a hidden tab may be a minute late. */
+const IDLE_MARGIN_MS = 90_000;
 /** The relay pings within this time, because proxies close a connection that is silent for longer. */
 const SILENCE_MS = 60_000;
 
@@ -16,17 +18,19 @@ export class Heartbeat {
   readonly #quickMs: number;
   readonly #idleMs: number;
   #sinceAnswerMs = 0;
+  #sinceSentMs = 0;
   #silentMs = 0;
   #isInDoubt = false;
 
   constructor(answerTimeoutMs: number, idleTimeoutMs: number) {
     this.#quickMs = Math.min(QUICK_MS, answerTimeoutMs, idleTimeoutMs / 3);
-    this.#idleMs = Math.min(IDLE_MS, idleTimeoutMs / 2);
+    this.#idleMs = Math.min(IDLE_MS, Math.max(idleTimeoutMs / 2, idleTimeoutMs - IDLE_MARGIN_MS));
     this.tickMs = this.#quickMs / 10;
   }
 
   answered(): void {
     this.#sinceAnswerMs = 0;
+    this.#sinceSentMs = 0;
     this.#silentMs = 0;
     this.#isInDoubt = false;
   }
@@ -41,11 +45,20 @@ export class Heartbeat {
     // The device has slept, or the tab was frozen, and the connection may not have survived that.
     if (elapsedMs > this.tickMs + SILENCE_MS) this.doubt();
     this.#sinceAnswerMs += elapsedMs;
+    this.#sinceSentMs += elapsedMs;
     this.#silentMs = isSilent ? this.#silentMs + elapsedMs : 0;
   }
 
-  isDue(isWaiting: boolean): boolean {
-    const intervalMs = isWaiting || this.#isInDoubt ? this.#quickMs : this.#idleMs;
-    return this.#sinceAnswerMs >= intervalMs || this.#silentMs >= SILENCE_MS;
+  /** Whether the node has to prove that it still answers. */
+  isProbeDue(isWaiting: boolean): boolean {
+    const isQuick = isWaiting || this.#isInDoubt;
+    return (isQuick && this.#sinceAnswerMs >= this.#quickMs) || this.#silentMs >= SILENCE_MS;
+  }
+
+  /** Returns whether the client has to send something now, so that the relay does not close the connection as idle. */
+  takeKeepAlive(): boolean {
+    if (this.#sinceSentMs < this.#idleMs) return false;
+    this.#sinceSentMs = 0;
+    return true;
   }
 }

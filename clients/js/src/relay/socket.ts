@@ -20,6 +20,8 @@ export interface Socket {
   onclose?: (event: { code: number; reason: string }) => void;
   send(message: string | Uint8Array): void;
   close(code: number): void;
+  /** Sends a WebSocket ping, which only `ws` can. */
+  ping?(): void;
   /** Counts the bytes of unfinished messages too. Only `ws` can tell. */
   countBytesRead?(): number;
   /** Lets the messages that are sent in this turn of the event loop share one system call. Only `ws` can. */
