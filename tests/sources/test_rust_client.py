@@ -70,7 +70,7 @@ def _build(project: Path, dependencies: str, target: Path) -> Path:
     tree = subprocess.check_output(["cargo", "tree", "--prefix=none", "--format={p}"], cwd=project, text=True)
     crates = {tuple(line.split()[:2]) for line in tree.splitlines()[1:]}
     own = {name.removeprefix("waystation-") for name, _ in crates if name.startswith(("waystation", "workspace"))}
-    assert own == {"client", "crypto", "domain", "outbound", "platform", "wire"}
+    assert own == {"client", "crypto", "domain", "outbound", "platform", "tracing", "wire"}
 
     before = resource.getrusage(resource.RUSAGE_CHILDREN)
     subprocess.run(["cargo", "build", f"--target-dir={target}"], cwd=project, check=True)

@@ -1,7 +1,10 @@
 //! The crate `waystation-client`, used as an application uses it. The tests in `shell/` reach most of it too.
 
+mod broken_relay; // bounds on what a relay makes a client keep
 mod files; // attachments
-mod receiving; // acknowledgments and the end of the backlog
+mod handlers; // the inbox as a stream
+mod receiving; // acknowledgments, gaps, receipts and the end of the backlog
+mod released; // the programs in the manual of the last release
 mod resuming; // transfers that are cancelled or continued
 mod sending; // order, failures and failover
 mod tokens; // sources of tokens, and renewal

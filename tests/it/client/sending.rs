@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
-use waystation::client::{ClientId, Error, Outgoing, Reason};
+use waystation::client::{Client, ClientId, Error, Identity, MessageId, Outgoing, Reason};
 
 use super::{ANY_RATE, client, clients, ended, mail, options, text};
 use crate::support::admin::printed;
@@ -110,4 +110,36 @@ async fn what_exceeds_a_limit_is_not_sent() {
     let crowd = Vec::from_iter((0..1001).map(|_| ClientId(rand::random())));
     assert!(alice.send_to_many(&crowd, "all").await.iter().all(|it| matches!(it.result, Err(Error::Invalid(_)))));
     assert_eq!(node.count_blobs(), 0);
+}
+
+#[tokio::test]
+async fn a_lifetime_that_the_relay_would_cut_short_is_refused() {
+    let node = TestNode::start(&[]).await;
+    let [alice] = clients(node.public);
+    let send = |days: u64| alice.send(alice.id(), Outgoing::new("later").lifetime(Duration::from_secs(days * 86_400)));
+    assert!(matches!(ended(send(91)).await, Err(Error::TooLarge(text)) if text.contains("90 days")));
+    ended(send(90)).await.unwrap();
+    assert_eq!(node.count_blobs(), 1);
+}
+
+#[tokio::test]
+async fn a_message_that_keeps_its_id_counts_once_although_a_later_run_sends_it_again() {
+    let node = TestNode::start(&[]).await;
+    let [bob] = clients(node.public);
+    let sender = Identity::generate().unwrap();
+    let saved = MessageId::generate().to_string();
+    for _ in 0..2 {
+        let alice = Client::new(sender.clone(), options(&[node.public]));
+        let id = ended(alice.send(bob.id(), Outgoing::new("once").id(saved.parse().unwrap()))).await.unwrap();
+        assert_eq!(id.to_string(), saved);
+    }
+    assert_eq!(mail(&bob).await, ["once"]);
+}
+
+#[test]
+fn a_client_whose_runtime_has_ended_says_so() {
+    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let [alice] = runtime().block_on(async { clients(free_address()) });
+    let error = runtime().block_on(alice.send(alice.id(), "late")).unwrap_err();
+    assert!(matches!(error, Error::RuntimeEnded) && !error.may_have_arrived(), "{error:?}");
 }

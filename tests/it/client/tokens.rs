@@ -46,7 +46,8 @@ async fn connections_outlast_their_first_token() {
     ended(alice.send(alice.id(), "before")).await.unwrap();
     let mut inbox = alice.inbox();
     ended(inbox.next()).await.unwrap();
-    assert!(tokio::time::timeout(LIFETIME + Duration::from_secs(3), inbox.next()).await.is_err());
+    // This is a busy handler, which does not poll the inbox.
+    tokio::time::sleep(LIFETIME + Duration::from_secs(3)).await;
     ended(alice.send(alice.id(), "after")).await.unwrap();
     assert_eq!(ended(inbox.next()).await.unwrap().data, "after");
     assert_eq!(node.node().metrics.mailbox.sessions_opened.get(), 2);

@@ -20,7 +20,26 @@ async fn a_message_waits_for_earlier_ones_until_the_backlog_ends_and_delays_no_o
                 sender.store(&format!("{text}{offset}"), &bob, &blob).await;
             }
         }
-        assert_eq!(shell.succeeds(&format!("waystation receive --key bob.key {output}")).await, "x a b c f ");
+        let received = shell.fails(&format!("waystation receive --key bob.key {output}"), 0, "2 of the messages").await;
+        assert_eq!(received.stdout, b"x a b c f ");
         assert_eq!(node.count_blobs(), 0);
+    }
+}
+
+#[tokio::test]
+async fn a_line_of_json_and_a_command_are_told_how_many_messages_are_missing() {
+    for output in
+        ["--json | grep -o '.missing.:[0-9]*' | cut -d: -f2", "--exec 'echo $WAYSTATION_MISSING' | grep -vx 0"]
+    {
+        let (node, shell) = Shell::at_new_node(&[]).await;
+        let bob = shell.id("bob").await;
+        let mut sender = TestMailbox::plain(node.public, &id('a')).await;
+        let sealer = Sealer::new(&Identity::generate().unwrap(), bob.parse().unwrap()).unwrap();
+        for sequence in [0, 3, 4] {
+            let id = MessageId { stream: [0; 16], sequence };
+            let blob = sealer.seal(&Chunk { kind: Kind::Message, id, total: 1, offset: 0, data: "a".into() });
+            sender.store(&sequence.to_string(), &bob, &blob).await;
+        }
+        assert_eq!(shell.succeeds(&format!("waystation receive --key bob.key {output}")).await, "2\n");
     }
 }
