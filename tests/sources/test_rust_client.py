@@ -1,5 +1,6 @@
 """The programs in the manual's page of the Rust client, in this clone and in a project outside it."""
 
+import json
 import os
 import re
 import resource
@@ -13,10 +14,11 @@ import pytest
 from tests.harness.node import Node
 from tests.harness.tools import ROOT, javascript
 from tests.harness.until import until
+from tests.sources.killed_transfers import check_resumes_after_kills
 from tests.sources.packed import committed_copy, unpacked_crates
 
 PAGE = (ROOT / "docs/rust.md").read_text()
-HELLO, EXCHANGE = re.findall(r"^```rust\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
+HELLO, EXCHANGE, TRANSFERS = re.findall(r"^```rust\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
 DEPENDENCIES = PAGE.split("```toml\n")[1].split("```")[0]
 MANIFEST = '[package]\nname = "application"\nedition = "2024"\n\n'
 TIMEOUT_SECONDS = 120
@@ -44,6 +46,16 @@ def test_the_example_of_the_page_and_of_the_crate_prints_what_is_shown(start_nod
     assert f"```text\n{subprocess.check_output(command, cwd=ROOT, env=environment, text=True)}```" in PAGE
 
 
+def test_the_example_of_the_page_for_large_files_survives_kills(
+    binary: Path, start_node: Callable[..., Node], tmp_path: Path
+) -> None:
+    assert (ROOT / "crates/client/examples/transfers.rs").read_text().endswith(TRANSFERS)
+    command = ["cargo", "build", "--example=transfers", "--message-format=json-render-diagnostics"]
+    artifacts = map(json.loads, subprocess.check_output(command, cwd=ROOT).splitlines())
+    program = next(artifact["executable"] for artifact in artifacts if artifact.get("executable"))
+    check_resumes_after_kills(Path(program), binary, start_node(), tmp_path)
+
+
 def _from_git(folder: Path) -> str:
     return DEPENDENCIES.replace('"URL"', f'"{committed_copy(folder).as_uri()}"')
 
@@ -62,10 +74,10 @@ def target(module_path: Path) -> Iterator[Path]:
     shutil.rmtree(module_path)
 
 
-def _build(project: Path, dependencies: str, target: Path) -> Path:
-    """Builds the page's second program as a new project, and prints what that has cost."""
+def _build(project: Path, source: str, dependencies: str, target: Path) -> Path:
+    """Builds one of the page's programs as a new project, and prints what that has cost."""
     (project / "src").mkdir(parents=True)
-    (project / "src/main.rs").write_text(EXCHANGE)
+    (project / "src/main.rs").write_text(source)
     (project / "Cargo.toml").write_text(MANIFEST + dependencies)
     tree = subprocess.check_output(["cargo", "tree", "--prefix=none", "--format={p}"], cwd=project, text=True)
     crates = {tuple(line.split()[:2]) for line in tree.splitlines()[1:]}
@@ -85,7 +97,7 @@ def test_a_project_outside_exchanges_with_javascript_across_two_nodes(
     origin: Callable[[Path], str], target: Path, start_node: Callable[..., Node], tmp_path: Path
 ) -> None:
     assert len(EXCHANGE.splitlines()) <= 30
-    application = _build(tmp_path / "project", origin(tmp_path / "source"), target)
+    application = _build(tmp_path / "project", EXCHANGE, origin(tmp_path / "source"), target)
     javascript()
     secret = {"RELAY_CLUSTER_SECRET": os.urandom(32).hex()}
     first = start_node("first", **secret)
@@ -103,3 +115,12 @@ def test_a_project_outside_exchanges_with_javascript_across_two_nodes(
             partner.kill()
     assert sorted(printed.splitlines()) == ["Hello from Rust, and back", 'Saved "returned photo.jpg"']
     assert (tmp_path / "received").read_bytes() == photo
+
+
+def test_a_project_outside_continues_large_files_after_kills(
+    target: Path, binary: Path, start_node: Callable[..., Node], tmp_path: Path
+) -> None:
+    assert len(TRANSFERS.splitlines()) <= 60
+    dependencies = _from_git(tmp_path / "source") + 'futures = "0.3"\n'
+    application = _build(tmp_path / "project", TRANSFERS, dependencies, target)
+    check_resumes_after_kills(application, binary, start_node(), tmp_path)
