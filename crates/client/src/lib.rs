@@ -8,9 +8,9 @@
 //!
 #![doc = concat!("```no_run\n", include_str!("../examples/hello.rs"), "```")]
 //!
-//! The client keeps nothing on disk. A message is safe once its send has succeeded, so keep it in your own database
+//! The client keeps no message on disk. One is safe once its send has succeeded, so keep it in your own database
 //! until then. It may arrive twice, and then has the same sender and id. The module [`advanced`] is for programs that
-//! filter senders, save large messages as they come, or continue an upload after a restart.
+//! filter senders, save large messages as they come, or keep an upload's progress in their own database.
 
 // | file | content |
 // |---|---|
