@@ -32,8 +32,8 @@ use crate::support::{LONG_TIMEOUT, TestMailbox, TestNode, TestVault, get, on_dis
 /// Keeps blobs of any age.
 const FOR_EVER: (&str, &str) = ("RELAY_BLOB_TTL_SECS", "3153600000");
 
-/// The releases that wrote the samples had no cluster secret, which a cluster now needs.
-const SECRET: (&str, &str) = ("RELAY_CLUSTER_SECRET", "a secret that came later");
+/// The cluster secret of `tests/stored/released_node.py`. The samples up to 0.6.0 were written without one.
+const SECRET: (&str, &str) = ("RELAY_CLUSTER_SECRET", "the secret of the samples");
 
 const DATA: &str = "data.tar.gz";
 const DUMP: &str = "dump.sql.gz";

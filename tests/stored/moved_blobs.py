@@ -26,6 +26,8 @@ class Refuser(MailboxClient):
 
 def refuse_a_sender_without_a_key(node: ReleasedNode) -> None:
     with Refuser(Route(node), key=key(REFUSER_KEY)) as owner, MailboxClient(Route(node, REFUSED_ADDRESS)) as pest:
+        # The refusal covers this `sender_id` at that address, and the clients of the Rust tests give the same one.
+        pest.name = "S"
         assert pest.store(owner.name, "spam", ANSWER_SECONDS) == "Stored"
         assert owner.read_until_it_has(["spam"], ANSWER_SECONDS)
         owner.refuse(owner.blobs[0][0])

@@ -1,6 +1,5 @@
 """Nodes of a release that write samples. They keep their files in the working directory, under relative paths."""
 
-import secrets
 import signal
 import socket
 import subprocess
@@ -21,6 +20,8 @@ from tests.harness.until import until
 CENTURY = 36_500 * 86_400
 # How long a client waits for an answer.
 ANSWER_SECONDS = 15
+# Hashes of addresses depend on it, so the tests that open a sample have the same.
+CLUSTER_SECRET = "the secret of the samples"
 # RocksDB writes the host's name into its files.
 ANONYMOUS = ("unshare", "--map-root-user", "--uts", "sh", "-c", 'hostname released && exec "$@"', "sh")
 
@@ -79,7 +80,7 @@ class ReleasedNode(Node):
 def cluster(nodes: Sequence[ReleasedNode]) -> Iterator[None]:
     """Runs the nodes as one cluster, and stops them all at once, so that none hands its data to the others."""
     with ExitStack() as stack:
-        joining = {"RELAY_CLUSTER_SECRET": secrets.token_hex(32), "RELAY_CLUSTER_SEEDS": nodes[0].addresses["GOSSIP"]}
+        joining = {"RELAY_CLUSTER_SECRET": CLUSTER_SECRET, "RELAY_CLUSTER_SEEDS": nodes[0].addresses["GOSSIP"]}
         processes = [stack.enter_context(node.serving(**joining)) for node in nodes]
         until("all are linked", lambda: all(node.metric("waystation_links_up") == len(nodes) - 1 for node in nodes))
         yield
