@@ -29,6 +29,7 @@ fn outside_crates_are_used_only_where_they_are_allowed() {
             "crates/observe/src/trace/export.rs",
             "src/admin_client.rs",
             "src/cli/admin",
+            "src/cli/console/drain_watch.rs",
             "src/cli/console/node.rs",
         ],
     );
