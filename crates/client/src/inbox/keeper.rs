@@ -1,8 +1,8 @@
 //! The task that works an inbox's connection while the caller is busy: it pings, renews the token, sends the
 //! acknowledgments and reconnects.
 //!
-//! A caller that waits reads from the socket by itself, so a message passes through no other task. The keeper reads only
-//! at a low rate, which is enough for the relay not to take the connection for stalled.
+//! A caller that waits reads from the socket by itself, so a message passes through no other task. The keeper reads
+//! only at a low rate, which is enough for the relay not to take the connection for stalled.
 
 use std::sync::Arc;
 use std::task::{Context, Wake, Waker};

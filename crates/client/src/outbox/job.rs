@@ -144,7 +144,7 @@ impl Job {
     pub(super) fn end(&mut self, now: Instant) -> Option<Self> {
         let outcome = |(index, it): (usize, &Addressee)| Outcome {
             to: it.to,
-            // The recipient drops whatever comes under the id of a withdrawn message, so another attempt needs a new one.
+            // The recipient drops whatever comes under the id of a withdrawn message, so a retry needs a new one.
             id: if self.may_withdraw && self.upload.needs_withdrawal(index) {
                 MessageId::first(time::now())
             } else {
