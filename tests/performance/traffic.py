@@ -18,20 +18,25 @@ from dataclasses import dataclass
 from itertools import product
 from pathlib import Path
 
+from tests.client.website import SOURCES, bundle
 from tests.harness.certificates import Authority
 from tests.harness.node import Node
 from tests.harness.process import Process
-from tests.harness.tools import ROOT
+from tests.harness.tools import ROOT, installed, javascript
 from tests.harness.until import until
 
 READING_SECONDS = 70
-# This time holds four readings, and exactly ten of the Rust client's pings.
+# This time holds four readings, and exactly ten WebSocket pings of a client.
 SECONDS = 290
 READINGS = SECONDS // READING_SECONDS
+# An idle page repeats itself after this time.
+PAGE_IDLE_SECONDS = 205
 # The handshakes end in this time.
 SETTLING_SECONDS = 12
 MONTH_SECONDS = 30 * 86400
 MAX_MEGABYTES_A_MONTH = 25
+# A page cannot send WebSocket pings, and the relay's alone nearly reach that limit with the headers of IPv6.
+MAX_MEGABYTES_OF_EXCEPTIONS = {("chromium", "IPv6"): 30}
 MAX_BYTES_A_READING = 1500
 HOSTS = {"IPv4": "127.0.0.1", "IPv6": "[::1]"}
 TLS_PORT = 8443
@@ -59,10 +64,29 @@ def _shell(setting: Setting) -> list[str | Path]:
     return [setting.binary, "receive", "--follow", "--key", key, "--url", setting.url]
 
 
+def _meter_arguments(setting: Setting) -> list[str]:
+    return [setting.url, setting.backend, str(READING_SECONDS)] if setting.backend else [setting.url]
+
+
+def _node(setting: Setting) -> list[str | Path]:
+    return [installed("node"), SOURCES / "meter.js", *_meter_arguments(setting)]
+
+
+def _chromium(setting: Setting) -> list[str | Path]:
+    """The page is a file, and no name resolves, so that the browser has no other traffic."""
+    page = setting.folder / "meter.html"
+    page.write_text(f'<script src="{bundle("meter.js", setting.folder, "iife").name}"></script>')
+    flags = ["--headless", "--no-sandbox", "--disable-gpu", "--ignore-certificate-errors", "--remote-debugging-port=0"]
+    flags += ["--host-resolver-rules=MAP *.* ~NOTFOUND, EXCLUDE 127.0.0.1", f"--user-data-dir={setting.folder}/profile"]
+    return [installed("chromium"), *flags, f"{page.as_uri()}#{','.join(_meter_arguments(setting))}"]
+
+
 # The command of each device, and whether it can send readings over a connection that it keeps.
 DEVICES: dict[str, tuple[Callable[[Setting], list[str | Path]], bool]] = {
     "rust": (_rust, True),
     "shell": (_shell, False),
+    "node": (_node, True),
+    "chromium": (_chromium, True),
 }
 
 
@@ -90,8 +114,9 @@ def _count(binary: Path, device: str, family: str, work: str, folder: Path) -> i
             until("the device is connected", lambda: node.metric("waystation_mailbox_sessions") > 0, 60)
             time.sleep(SETTLING_SECONDS)
             before = _ip_bytes()
-            time.sleep(SECONDS)
-            counted = _ip_bytes() - before
+            seconds = PAGE_IDLE_SECONDS if device == "chromium" and work == "idle" else SECONDS
+            time.sleep(seconds)
+            counted = (_ip_bytes() - before) * SECONDS // seconds
             process.check_runs()
             stored = node.metric("waystation_mailbox_blobs")
             if work == "readings" and stored != 1 + READINGS:
@@ -109,6 +134,8 @@ def main(binary: str, *names: str) -> int:
     if "rust" in devices and "DEVICE_EXAMPLE" not in os.environ:
         subprocess.run(["cargo", "build", "--example=device"], cwd=ROOT, check=True)
         os.environ["DEVICE_EXAMPLE"] = str(ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "debug/examples/device")
+    if {"node", "chromium"} & set(devices):
+        javascript("tests/client")
     runs = [run for run in product(devices, HOSTS, ["idle", "readings"]) if run[2] == "idle" or DEVICES[run[0]][1]]
     with ThreadPoolExecutor(len(runs)) as pool:
         counts = dict(zip(runs, pool.map(lambda run: _measure(os.path.abspath(binary), *run), runs), strict=True))
@@ -116,7 +143,7 @@ def main(binary: str, *names: str) -> int:
     for device, family in product(devices, HOSTS):
         idle = counts[device, family, "idle"]
         megabytes = idle * MONTH_SECONDS / SECONDS / 1e6
-        is_within_limits &= megabytes <= MAX_MEGABYTES_A_MONTH
+        is_within_limits &= megabytes <= MAX_MEGABYTES_OF_EXCEPTIONS.get((device, family), MAX_MEGABYTES_A_MONTH)
         line = f"{device}, {family}: {megabytes:.1f} MB a month"
         if busy := counts.get((device, family, "readings")):
             reading = (busy - idle) / READINGS

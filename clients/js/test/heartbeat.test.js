@@ -59,7 +59,7 @@ for (const [platform, seesPings, seconds] of [["a browser", false, 221], ["Node"
   test(`an idle client in ${platform} pings rarely, and leaves a frozen node within ${seconds} seconds`, async (t) => {
     const scene = await startIdle(t, { seesPings });
     await scene.clock.tickAsync(10 * 205_000);
-    assert.deepEqual([scene.node.pings, scene.node.webSocketPings], seesPings ? [0, 10] : [10, 0]);
+    assert.deepEqual([scene.node.pings, scene.node.webSocketPings], seesPings ? [0, 70] : [10, 0]);
     assert.ok((await secondsToLeave(scene)) <= seconds);
   });
 }

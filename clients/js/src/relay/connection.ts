@@ -234,7 +234,9 @@ export class Connection {
     this.store = frame.storeId;
     clearTimeout(this.#timer);
     this.watchdog.answered();
-    this.#heartbeat = new Heartbeat(this.watchdog.baseMs, frame.limits.idleTimeoutMs);
+    // A WebSocket ping is small, and is enough where silence would show that its answer is missing.
+    const usesWebSocketPings = "ping" in this.#socket && this.#socket.countBytesRead !== undefined;
+    this.#heartbeat = new Heartbeat(this.watchdog.baseMs, frame.limits.idleTimeoutMs, usesWebSocketPings);
     this.#watch(this.#heartbeat);
     this.events.connected(this, frame.limits);
   }
@@ -260,9 +262,8 @@ export class Connection {
     return this.#requests.some((request) => request.bytes > bytes + NEGLIGIBLE_BYTES);
   }
 
-  /** A WebSocket ping is half the size. It is enough where silence would show that its answer is missing. */
-  #keepAlive(): void {
-    if (this.#socket.countBytesRead && this.#socket.ping) this.#socket.ping();
+  #keepAlive({ usesWebSocketPings }: Heartbeat): void {
+    if (usesWebSocketPings) this.#socket.ping?.();
     else void this.ping();
   }
 
@@ -279,7 +280,7 @@ export class Connection {
       this.#bytesRead = bytesRead ?? 0;
       if (this.#requests.length === 0) {
         if (heartbeat.isProbeDue(this.#phase === "backlog" || this.#caughtUp !== undefined)) void this.ping();
-        else if (heartbeat.takeKeepAlive()) this.#keepAlive();
+        else if (heartbeat.takeKeepAlive()) this.#keepAlive(heartbeat);
       } else if (this.watchdog.expiresAfter(elapsedMs, this.#phase === "backlog" || this.#hasCarriedChunk)) {
         this.end(new WaystationError("unresponsive", this.url));
       }

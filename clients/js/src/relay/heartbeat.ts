@@ -8,9 +8,11 @@
 const QUICK_MS = 10_000;
 /** This is just below a multiple of the relay's 30 seconds, so that it takes the place of one of the relay's pings. */
 const IDLE_MS = 205_000;
+/** A WebSocket ping just before each of the relay's takes fewer packets than pings from both sides in turn. */
+const WEBSOCKET_PING_MS = 28_500;
 /** The timers of a hidden tab may be a minute late. */
 const IDLE_MARGIN_MS = 90_000;
-/** The relay pings within this time, because proxies close a connection that is silent for longer. */
+/** Two WebSocket pings have had no answer by then. */
 const SILENCE_MS = 60_000;
 
 export class Heartbeat {
@@ -22,9 +24,10 @@ export class Heartbeat {
   #silentMs = 0;
   #isInDoubt = false;
 
-  constructor(answerTimeoutMs: number, idleTimeoutMs: number) {
+  constructor(answerTimeoutMs: number, idleTimeoutMs: number, readonly usesWebSocketPings: boolean) {
     this.#quickMs = Math.min(QUICK_MS, answerTimeoutMs, idleTimeoutMs / 3);
-    this.#idleMs = Math.min(IDLE_MS, Math.max(idleTimeoutMs / 2, idleTimeoutMs - IDLE_MARGIN_MS));
+    const latestMs = Math.max(idleTimeoutMs / 2, idleTimeoutMs - IDLE_MARGIN_MS);
+    this.#idleMs = Math.min(usesWebSocketPings ? WEBSOCKET_PING_MS : IDLE_MS, latestMs);
     this.tickMs = this.#quickMs / 10;
   }
 
@@ -40,7 +43,7 @@ export class Heartbeat {
     this.#isInDoubt = true;
   }
 
-  /** `isSilent` says that not even a WebSocket ping has arrived, which a browser cannot tell. */
+  /** `isSilent` says that not even a WebSocket ping or pong has arrived, which a browser cannot tell. */
   passed(elapsedMs: number, isSilent: boolean): void {
     // The device has slept, or the tab was frozen, and the connection may not have survived that.
     if (elapsedMs > this.tickMs + SILENCE_MS) this.doubt();
