@@ -45,7 +45,7 @@ test("with the line from the manual, the group agrees on its keys by X-Wing", as
   assert.equal(publicPackage.initKey.length, 1184 + 32, "the key is one of ML-KEM-768 and one of X25519");
 
   const { url } = await startNode(t);
-  const demo = async (folder) => (await promisify(execFile)(process.execPath, ["mls/demo.js", url], { cwd: folder })).stdout;
+  const demo = async (cwd) => (await promisify(execFile)(process.execPath, ["mls/demo.js", url], { cwd })).stdout;
   const [usual, hybrid] = await Promise.all([new URL("examples", root), project].map(demo));
   assert.match(hybrid, /Bob hears Alice/);
   assert.deepEqual(hybrid.split("\n").sort(), usual.split("\n").sort());
