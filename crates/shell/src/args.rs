@@ -152,7 +152,7 @@ pub struct ReceiveArgs {
 /// The kinds of blobs that `receive` can delete without writing them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum Discard {
-    /// All blobs that cannot be read, even those in a later format, and even with --from
+    /// Blobs that cannot be decrypted
     Unreadable,
     /// Files of which chunks are missing when the backlog ends, even if they are still being sent
     Incomplete,

@@ -61,6 +61,8 @@ struct Receiver {
     /// The number of messages after which the command exits.
     remaining: u64,
     discard: Vec<Discard>,
+    /// The warning about an unreadable blob is printed once, because any stranger can cause it.
+    has_warned_of_unreadable: bool,
     /// The latest reason why a message was left at the relay that a later run may get.
     left_behind: Option<String>,
     /// Whether an attachment was gone, so that no run will ever write it.
@@ -126,6 +128,7 @@ pub fn receive(arguments: ReceiveArgs, environment: &Environment) -> Result<(), 
             is_ending: false,
             remaining: count.map_or(u64::MAX, u64::from),
             discard,
+            has_warned_of_unreadable: false,
             left_behind: None,
             has_missed_file: false,
         };
@@ -257,8 +260,9 @@ impl Receiver {
                 }
                 if self.discard.contains(&Discard::Unreadable) {
                     self.inbox.delete(blob);
-                } else {
-                    self.inbox.pass_over(blob, cause);
+                } else if !std::mem::replace(&mut self.has_warned_of_unreadable, true) {
+                    let advice = "Such blobs stay at the relay until you pass --discard unreadable";
+                    self.status.warn(&format!("a blob cannot be read: {cause}. {advice}"));
                 }
             }
             Event::NoRoom => self.leave_behind("incomplete files fill the memory, so further ones wait".to_owned()),

@@ -90,22 +90,17 @@ async fn a_message_expires_after_its_lifetime() {
 }
 
 #[tokio::test]
-async fn an_unreadable_blob_holds_up_nothing_and_is_deleted_unless_only_some_senders_are_wanted() {
+async fn an_unreadable_blob_holds_up_nothing_and_stays_until_it_is_discarded() {
     let (node, shell) = Shell::at_new_node(&[]).await;
     let path = format!("/v1/mailboxes/{}", shell.id("bob").await);
     for _ in 0..2 {
         assert!(post(node.public, &path, &json!("not encrypted")).await.status.is_success());
     }
     shell.send_to_bob("real").await;
-    let from_alice = format!("waystation receive --key bob.key --from {}", shell.id("alice").await);
-    let received = shell.run(&from_alice).await;
+    let received = shell.run("waystation receive --key bob.key").await;
     assert_eq!((received.code, &received.stdout[..], node.count_blobs()), (Some(0), &b"real\n"[..], 2));
     assert_eq!(received.stderr.matches("--discard unreadable").count(), 1, "{}", received.stderr);
-    shell.succeeds(&format!("{from_alice} --discard unreadable")).await;
-    assert_eq!(node.count_blobs(), 0);
-
-    assert!(post(node.public, &path, &json!("not encrypted")).await.status.is_success());
-    shell.fails("waystation receive --key bob.key", 0, "an unreadable blob is deleted").await;
+    shell.succeeds("waystation receive --key bob.key --discard unreadable").await;
     assert_eq!(node.count_blobs(), 0);
 }
 
