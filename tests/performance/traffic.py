@@ -26,17 +26,15 @@ from tests.harness.tools import ROOT, installed, javascript
 from tests.harness.until import until
 
 READING_SECONDS = 70
-# This time holds four readings, and exactly ten WebSocket pings of a client.
-SECONDS = 290
+# This time holds four readings, and exactly seven WebSocket pings of a client.
+SECONDS = 308
 READINGS = SECONDS // READING_SECONDS
 # An idle page repeats itself after this time.
-PAGE_IDLE_SECONDS = 205
+PAGE_IDLE_SECONDS = 175
 # The handshakes end in this time.
 SETTLING_SECONDS = 12
 MONTH_SECONDS = 30 * 86400
 MAX_MEGABYTES_A_MONTH = 25
-# A page cannot send WebSocket pings, and the relay's alone nearly reach that limit with the headers of IPv6.
-MAX_MEGABYTES_OF_EXCEPTIONS = {("chromium", "IPv6"): 30}
 MAX_BYTES_A_READING = 1500
 HOSTS = {"IPv4": "127.0.0.1", "IPv6": "[::1]"}
 TLS_PORT = 8443
@@ -143,7 +141,7 @@ def main(binary: str, *names: str) -> int:
     for device, family in product(devices, HOSTS):
         idle = counts[device, family, "idle"]
         megabytes = idle * MONTH_SECONDS / SECONDS / 1e6
-        is_within_limits &= megabytes <= MAX_MEGABYTES_OF_EXCEPTIONS.get((device, family), MAX_MEGABYTES_A_MONTH)
+        is_within_limits &= megabytes <= MAX_MEGABYTES_A_MONTH
         line = f"{device}, {family}: {megabytes:.1f} MB a month"
         if busy := counts.get((device, family, "readings")):
             reading = (busy - idle) / READINGS

@@ -64,7 +64,8 @@ impl Default for EdgeSettings {
             max_proxy_keep_alives: usize::MAX,
             write_timeout: Duration::from_secs(30),
             idle_timeout: Duration::from_secs(300),
-            ping_interval: Duration::from_secs(30),
+            // Proxies often close a connection after 60 s of silence, and a device on mobile data pays for each ping.
+            ping_interval: Duration::from_secs(45),
             silence_timeout: Duration::from_secs(90),
             // Enough for some round trips and lost packets on a bad mobile line, and less than agents wait (30 s).
             probe_timeout: Duration::from_secs(5),

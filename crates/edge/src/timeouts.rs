@@ -231,11 +231,11 @@ mod tests {
             clock.timeouts.quiet_for(clock.at(secs), &clock.settings, in_use).map(|time| time.as_secs())
         };
         let mut clock = clock();
-        assert_eq!(quiet(&clock, 1, false), Some(29));
-        assert_eq!(clock.due(30), Due::Ping);
-        assert_eq!(quiet(&clock, 30, false), None);
+        assert_eq!(quiet(&clock, 1, false), Some(44));
+        assert_eq!(clock.due(45), Due::Ping);
+        assert_eq!(quiet(&clock, 45, false), None);
         clock.timeouts.received(clock.at(290), 1, true);
-        assert_eq!((quiet(&clock, 291, false), quiet(&clock, 291, true)), (Some(9), Some(29)));
+        assert_eq!((quiet(&clock, 291, false), quiet(&clock, 291, true)), (Some(9), Some(44)));
         clock.timeouts.probe(clock.at(292));
         assert_eq!(quiet(&clock, 292, true), None);
     }
@@ -243,9 +243,9 @@ mod tests {
     #[test]
     fn a_silent_socket_gets_one_ping_and_is_then_cut() {
         let mut clock = clock();
-        assert_eq!(clock.due(29), Due::Nothing);
-        assert_eq!(clock.due(30), Due::Ping);
-        assert_eq!(clock.due(31), Due::Nothing);
+        assert_eq!(clock.due(44), Due::Nothing);
+        assert_eq!(clock.due(45), Due::Ping);
+        assert_eq!(clock.due(46), Due::Nothing);
         assert_eq!(clock.due(89), Due::Nothing);
         assert_eq!(clock.due(90), Due::Cut("silent"));
     }
@@ -253,10 +253,10 @@ mod tests {
     #[test]
     fn an_answer_to_the_ping_starts_over() {
         let mut clock = clock();
-        assert_eq!(clock.due(30), Due::Ping);
-        clock.timeouts.received(clock.at(31), 1, true);
-        assert_eq!(clock.due(60), Due::Nothing);
-        assert_eq!(clock.due(61), Due::Ping);
+        assert_eq!(clock.due(45), Due::Ping);
+        clock.timeouts.received(clock.at(46), 1, true);
+        assert_eq!(clock.due(90), Due::Nothing);
+        assert_eq!(clock.due(91), Due::Ping);
     }
 
     #[test]
