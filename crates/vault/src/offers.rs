@@ -1,6 +1,7 @@
 //! Offers a vault's answer to the other nodes and clusters, one of which may have its request.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::stream::FuturesUnordered;
@@ -76,6 +77,8 @@ impl Vaults {
                 None => state.handle_vault_answer(&request, frame, context),
             })
         });
+        // An answer may end with a node that is about to exit, so the sender has to look further.
+        let verdict = verdict.filter(|_| !self.context.is_leaving.load(Ordering::Relaxed));
         let is_stored = verdict == Some(AnswerVerdict::Stored);
         Done { yes: is_stored || verdict == Some(AnswerVerdict::Stray), count: u64::from(is_stored) }
     }

@@ -263,6 +263,11 @@ impl Record {
         matches!(self.origin, Origin::Remote(Remote::Caller(_)))
     }
 
+    /// Whether the request was accepted and nobody waits on a connection, so that its agent may poll at any node.
+    pub fn is_unattended(&self) -> bool {
+        self.accepted && matches!(self.origin, Origin::Local(Waiter::Nobody))
+    }
+
     /// Whether the request was sent to a federated cluster as the vault's presumed location.
     pub fn is_in_federation(&self) -> bool {
         matches!(self.location, Location::Remote(Remote::Cluster(_)))

@@ -75,8 +75,15 @@ impl Federation {
         let ask = |cluster: ClusterName| async move {
             let principal = Principal::vault(vault.as_str());
             let permits = self.queries.of(&cluster);
-            self.cluster.federation.await_link(&cluster).await;
-            (self.cluster.federation.locate(&cluster, &principal, &permits).await, cluster)
+            let federation = &self.cluster.federation;
+            federation.await_link(&cluster).await;
+            let mut answer = federation.locate(&cluster, &principal, &permits).await;
+            // The node that was asked may have begun to drain meanwhile.
+            if answer == ClusterAnswer::Silent && federation.is_relinking(&cluster) {
+                federation.await_link(&cluster).await;
+                answer = federation.locate(&cluster, &principal, &permits).await;
+            }
+            (answer, cluster)
         };
         let mut asked: FuturesUnordered<_> = clusters.into_iter().map(ask).collect();
         let mut best = None;

@@ -129,8 +129,7 @@ impl VaultState {
         let Some(first) = successors.first() else { return };
         self.send_tombstones(first, context);
         for record in self.records.iter_mut() {
-            let unattended = record.accepted && matches!(record.origin, Origin::Local(Waiter::Nobody));
-            if !record.is_open() || unattended {
+            if !record.is_open() || record.is_unattended() {
                 let node = successors.iter().find(|node| record.replicas.contains(node)).unwrap_or(first);
                 let tickets = record.tickets.take();
                 let mut body = frames::replicate(&self.vault, record, &tickets, context.me);

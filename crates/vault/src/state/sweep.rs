@@ -48,9 +48,11 @@ impl VaultState {
     }
 
     /// This node stops now: refuses all open requests, so that their agents know. Calling clusters recall theirs
-    /// instead, and ask another node.
+    /// instead, and ask another node. Those that are handed over stay pending here, because a poll may be quicker.
     pub fn abandon(&mut self, context: &mut Context<'_>) {
-        for (request, id) in self.open_requests(|record| !record.is_from_caller()) {
+        let is_leaving = context.topology.is_leaving();
+        let goes_on = |record: &Record| record.is_from_caller() || (is_leaving && record.is_unattended());
+        for (request, id) in self.open_requests(|record| !goes_on(record)) {
             self.give_up(&request, id, &Refusal::Unavailable, context);
         }
     }

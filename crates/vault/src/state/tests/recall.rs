@@ -3,9 +3,10 @@
 use super::pair::*;
 use super::support::*;
 use crate::frames;
-use crate::record::Record;
-use crate::state::Effect;
+use crate::record::{NewRequest, Record};
+use crate::state::{Effect, Polled, VaultState};
 use crate::tickets::Tickets;
+use crate::waiter::Waiter;
 use waystation_cluster::federation_api::Caller;
 use waystation_cluster::proto::frame::Body;
 use waystation_cluster::remote::Remote;
@@ -101,4 +102,15 @@ fn a_ticket_follows_a_request_that_has_gone_back_without_it() {
     let refused = former_home.call(handle_frame(&remote(0), deliver));
     let rest: Vec<_> = carry(&mut [&mut node, &mut former_home], 1, refused).into_iter().map(|(_, one)| one).collect();
     assert!(returns_ticket(&rest, &CALLER), "{rest:?}");
+}
+
+#[test]
+fn a_request_that_was_handed_over_is_pending_until_the_node_exits() {
+    let Pair { mut home, vault, agent, .. } = Pair::new();
+    home.submit(NewRequest { tickets: Tickets::issue(false), ..agent.request_by("r1", Waiter::Nobody) });
+    assert_eq!(vault.received().len(), 1);
+    home.leaving = true;
+    home.call(|state, context| state.hand_over(&[remote(0)], context));
+    home.call(VaultState::abandon);
+    assert_eq!(home.state.poll(&"r1".into(), &agent.submitter, START), Polled::Pending);
 }
