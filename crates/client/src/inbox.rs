@@ -8,7 +8,6 @@
 //! | `reader` | turns the relay's deliveries into the caller's `event`s |
 //! | `link` | the connection, with the acknowledgments and requests that go over it |
 //! | `keeper`, `ahead` | the task that works the connection while the caller is busy, and what it has read |
-//! | `tickets` | lets a message be acknowledged from another task |
 //! | `gaps` | counts the messages that are missing before one that arrives |
 //! | `receipts` | tells the senders who ask that their messages are handled |
 
@@ -19,7 +18,6 @@ mod keeper;
 mod link;
 mod reader;
 mod receipts;
-mod tickets;
 
 use std::fmt;
 use std::future::poll_fn;
@@ -42,7 +40,6 @@ use super::transfers::Transfers;
 pub use event::{Capacity, Event, Wanted};
 use keeper::Wakers;
 use reader::Reader;
-pub(super) use tickets::Ticket;
 use waystation_crypto::identity::ClientId;
 use waystation_domain::mailbox::BlobId;
 use waystation_wire::blob::{Chunk, Unreadable};

@@ -62,6 +62,7 @@ mod session;
 #[doc(hidden)]
 pub mod socket;
 mod source;
+mod tickets;
 mod tokens;
 mod transfers;
 #[doc(hidden)]

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 
-use super::inbox::Ticket;
+use super::tickets::Ticket;
 use waystation_crypto::identity::ClientId;
 use waystation_domain::mailbox::BlobId;
 use waystation_wire::attachment::Pointer;

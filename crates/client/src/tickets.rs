@@ -7,7 +7,7 @@ use std::task::Waker;
 
 use tokio::sync::mpsc;
 
-use crate::message::Message;
+use super::message::Message;
 use waystation_crypto::identity::ClientId;
 use waystation_domain::mailbox::BlobId;
 use waystation_wire::blob::MessageId;
@@ -27,10 +27,10 @@ struct Address {
 
 /// The way from a message back to its inbox. The clones of a message share it.
 #[derive(Clone, Default)]
-pub(crate) struct Ticket(Option<Arc<Address>>);
+pub(super) struct Ticket(Option<Arc<Address>>);
 
 impl Ticket {
-    pub(crate) fn hand_in(&self, message: &Message) {
+    pub(super) fn hand_in(&self, message: &Message) {
         if let Some(address) = &self.0 {
             // If the inbox has ended, the message comes again.
             drop(address.queue.send(message.clone()));
