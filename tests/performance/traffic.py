@@ -27,10 +27,10 @@ from tests.harness.until import until
 
 READING_SECONDS = 70
 # This time holds four readings, and exactly seven WebSocket pings of a client.
-SECONDS = 308
+SECONDS = 287
 READINGS = SECONDS // READING_SECONDS
 # An idle page repeats itself after this time.
-PAGE_IDLE_SECONDS = 175
+PAGE_IDLE_SECONDS = 205
 # The handshakes end in this time.
 SETTLING_SECONDS = 12
 MONTH_SECONDS = 30 * 86400

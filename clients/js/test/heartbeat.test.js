@@ -55,11 +55,11 @@ async function secondsToLeave({ clock, node, user }, afterwards) {
   return seconds;
 }
 
-for (const [platform, seesPings, seconds] of [["a browser", false, 191], ["Node", true, 77]]) {
+for (const [platform, seesPings, seconds] of [["a browser", false, 221], ["Node", true, 77]]) {
   test(`an idle client in ${platform} pings rarely, and leaves a frozen node within ${seconds} seconds`, async (t) => {
     const scene = await startIdle(t, { seesPings });
-    await scene.clock.tickAsync(10 * 175_000);
-    assert.deepEqual([scene.node.pings, scene.node.webSocketPings], seesPings ? [0, 39] : [10, 0]);
+    await scene.clock.tickAsync(10 * 205_000);
+    assert.deepEqual([scene.node.pings, scene.node.webSocketPings], seesPings ? [0, 50] : [10, 0]);
     assert.ok((await secondsToLeave(scene)) <= seconds);
   });
 }

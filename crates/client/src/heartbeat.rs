@@ -10,9 +10,9 @@ use tokio::time::Instant;
 /// The interval while an answer is awaited.
 const WAITING_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The interval of an idle session. A node pings after 45 s of silence, which would cost as much, and would neither
+/// The interval of an idle session. A node pings after 42 s of silence, which would cost as much, and would neither
 /// keep the connection open nor show the client that the node has frozen.
-const IDLE_INTERVAL: Duration = Duration::from_secs(44);
+const IDLE_INTERVAL: Duration = Duration::from_secs(41);
 
 /// The session fails after this long without a sign of life since a request or a ping.
 pub(super) const SILENCE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -132,7 +132,7 @@ mod tests {
     #[test]
     fn pings_are_quick_only_while_an_answer_is_awaited() {
         let start = Instant::now();
-        assert_eq!(pings(idle(300_000, start), start), [(44, Ping::WebSocket)]);
+        assert_eq!(pings(idle(300_000, start), start), [(41, Ping::WebSocket)]);
         assert_eq!(pings(idle(30_000, start), start).len(), 6);
         let quick = Vec::from_iter((1..=12).map(|count| (5 * count, Ping::Frame)));
         assert_eq!(pings(Heartbeat::new(Some(300_000), start), start), quick);

@@ -64,8 +64,9 @@ impl Default for EdgeSettings {
             max_proxy_keep_alives: usize::MAX,
             write_timeout: Duration::from_secs(30),
             idle_timeout: Duration::from_secs(300),
-            // Proxies often close a connection after 60 s of silence, and a device on mobile data pays for each ping.
-            ping_interval: Duration::from_secs(45),
+            // A device on mobile data pays for each ping. After 45 s of silence, Chromium adds a TCP keep-alive of its
+            // own, and after 60 s many proxies close the connection.
+            ping_interval: Duration::from_secs(42),
             silence_timeout: Duration::from_secs(90),
             // Enough for some round trips and lost packets on a bad mobile line, and less than agents wait (30 s).
             probe_timeout: Duration::from_secs(5),

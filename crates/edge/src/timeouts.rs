@@ -231,11 +231,11 @@ mod tests {
             clock.timeouts.quiet_for(clock.at(secs), &clock.settings, in_use).map(|time| time.as_secs())
         };
         let mut clock = clock();
-        assert_eq!(quiet(&clock, 1, false), Some(44));
-        assert_eq!(clock.due(45), Due::Ping);
-        assert_eq!(quiet(&clock, 45, false), None);
+        assert_eq!(quiet(&clock, 1, false), Some(41));
+        assert_eq!(clock.due(42), Due::Ping);
+        assert_eq!(quiet(&clock, 42, false), None);
         clock.timeouts.received(clock.at(290), 1, true);
-        assert_eq!((quiet(&clock, 291, false), quiet(&clock, 291, true)), (Some(9), Some(44)));
+        assert_eq!((quiet(&clock, 291, false), quiet(&clock, 291, true)), (Some(9), Some(41)));
         clock.timeouts.probe(clock.at(292));
         assert_eq!(quiet(&clock, 292, true), None);
     }
@@ -243,8 +243,8 @@ mod tests {
     #[test]
     fn a_silent_socket_gets_one_ping_and_is_then_cut() {
         let mut clock = clock();
-        assert_eq!(clock.due(44), Due::Nothing);
-        assert_eq!(clock.due(45), Due::Ping);
+        assert_eq!(clock.due(41), Due::Nothing);
+        assert_eq!(clock.due(42), Due::Ping);
         assert_eq!(clock.due(46), Due::Nothing);
         assert_eq!(clock.due(89), Due::Nothing);
         assert_eq!(clock.due(90), Due::Cut("silent"));
@@ -253,10 +253,10 @@ mod tests {
     #[test]
     fn an_answer_to_the_ping_starts_over() {
         let mut clock = clock();
-        assert_eq!(clock.due(45), Due::Ping);
+        assert_eq!(clock.due(42), Due::Ping);
         clock.timeouts.received(clock.at(46), 1, true);
-        assert_eq!(clock.due(90), Due::Nothing);
-        assert_eq!(clock.due(91), Due::Ping);
+        assert_eq!(clock.due(87), Due::Nothing);
+        assert_eq!(clock.due(88), Due::Ping);
     }
 
     #[test]
@@ -266,8 +266,8 @@ mod tests {
         clock.timeouts.skip(Duration::from_secs(1000));
         assert_eq!(clock.due(1005), Due::Nothing);
         clock.timeouts.received(clock.at(1005), 1, true);
-        assert_eq!(clock.due(1034), Due::Nothing);
-        assert_eq!(clock.due(1035), Due::Ping);
+        assert_eq!(clock.due(1046), Due::Nothing);
+        assert_eq!(clock.due(1047), Due::Ping);
     }
 
     #[test]
@@ -330,7 +330,7 @@ mod tests {
         assert_eq!(clock.timeouts.quiet_for(clock.at(1000), &clock.settings, true), None);
         clock.timeouts.check_sending(clock.at(1001), || false);
         clock.timeouts.check_sending(clock.at(1001), || panic!("nothing was written since"));
-        assert_eq!(clock.timeouts.quiet_for(clock.at(1001), &clock.settings, true), Some(Duration::from_secs(29)));
+        assert_eq!(clock.timeouts.quiet_for(clock.at(1001), &clock.settings, true), Some(Duration::from_secs(41)));
         assert_eq!(clock.due(1090), Due::Cut("silent"));
     }
 
@@ -357,7 +357,7 @@ mod tests {
         assert_eq!(clock.due(54), Due::Nothing);
         assert_eq!(clock.due(60), Due::Cut("write_timeout"));
         clock.timeouts.written(clock.at(60), 1, true);
-        assert_eq!(clock.due(60), Due::Ping);
+        assert_eq!(clock.due(67), Due::Ping);
     }
 
     #[test]

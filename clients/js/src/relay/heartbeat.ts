@@ -6,10 +6,10 @@
  */
 
 const QUICK_MS = 10_000;
-/** This is just below a multiple of the relay's 45 seconds, so that it takes the place of one of the relay's pings. */
-const IDLE_MS = 175_000;
+/** This is just below a multiple of the relay's 42 seconds, so that it takes the place of one of the relay's pings. */
+const IDLE_MS = 205_000;
 /** A WebSocket ping just before each of the relay's takes fewer packets than pings from both sides in turn. */
-const WEBSOCKET_PING_MS = 43_500;
+const WEBSOCKET_PING_MS = 40_500;
 /** The timers of a hidden tab may be a minute late. */
 const IDLE_MARGIN_MS = 90_000;
 /** A WebSocket ping has long been unanswered by then. */
