@@ -78,7 +78,7 @@ impl Download {
     /// Returns the rest of the file as Tokio's `AsyncRead`, which yields only verified bytes.
     ///
     /// After a failure, every read fails, so a part is never taken for the whole. The I/O error holds an [`Error`],
-    /// which [`io::Error::downcast`] returns.
+    /// which `io::Error::downcast` returns.
     pub fn into_reader(self) -> impl AsyncBufRead + Send + Unpin {
         let chunks = stream::unfold(self, |mut download| async move {
             let chunk = download.next().await.transpose()?;
