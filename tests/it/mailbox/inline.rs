@@ -165,6 +165,8 @@ async fn a_blob_is_inline_for_three_nodes_and_not_for_four() {
         pair.sender.update(&format!("second for {}", devices.len()), &id('b'), b"second").await;
         let second = pair.recipient.expect_blob(b"second").await;
         devices.push(device);
+        // A page may have brought the blob before its announcement has arrived.
+        others_know(&nodes[0]).await;
         assert_eq!(copies.load(Ordering::Relaxed), expected, "with {} further devices", devices.len());
         for blob in [first, second] {
             pair.recipient.acknowledge(&blob, "ReceivedByRecipient").await;
