@@ -95,7 +95,9 @@ def test_devices_are_admitted_and_woken(application, prometheus):
 def test_healthy_regions_raise_no_alert(prometheus):
     for rule in prometheus.alert_rules():
         assert rule["health"] == "ok", rule
-    assert prometheus.raised() <= ABOUT_THE_MACHINE
+    assert prometheus.raised() <= ABOUT_THE_MACHINE | {"WaystationProblem"}
+    # The load exceeds its limits on purpose. If a sender leaves before its blob is refused, that blob is dropped.
+    assert not prometheus.query('max_over_time(waystation_problems{kind!="limit_reached"}[2m]) > 0')
 
 
 def test_unauthenticated_clients_are_refused(regions, prometheus):
